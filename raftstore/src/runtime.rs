@@ -1,19 +1,24 @@
 //! openraft's async runtime: tokio's, with the parts that a simulation replaces (randomness, the wall clock, and the one
-//! channel that uses randomness; see `watch`) and one addition: notification of task panics (see `supervisor`).
+//! channel that uses randomness; see `watch`), a cheaper send (see `mpsc`) and one addition:
+//! notification of task panics (see `supervisor`).
 //!
 //! Timers are tokio's alone, so a paused or simulated tokio clock moves every timeout here with it. Random
 //! numbers (election timeouts, jitter) come from [`random`], which [`seed`] makes repeatable for a thread.
 
+mod change_signal;
+mod mpsc;
+pub(crate) mod poll_on_wake;
 mod supervisor;
 pub(crate) mod timer_grid;
 mod watch;
 
 pub(crate) use self::supervisor::PanicSupervisor;
 
+use self::mpsc::BoundedMpsc;
 use self::watch::OrderedWatch;
 use openraft::OptionalSend;
 use openraft::async_runtime::{AsyncRuntime, Instant};
-use openraft_rt_tokio::{TokioInstant, TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime};
+use openraft_rt_tokio::{TokioInstant, TokioMutex, TokioOneshot, TokioRuntime};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng, TryRng};
 use std::cell::RefCell;
@@ -134,7 +139,7 @@ impl AsyncRuntime for RaftRuntime {
     type TimeoutError = tokio::time::error::Elapsed;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
     type ThreadLocalRng = SeedableRandom;
-    type Mpsc = TokioMpsc;
+    type Mpsc = BoundedMpsc;
     type Watch = OrderedWatch;
     type Oneshot = TokioOneshot;
     type Mutex<T: OptionalSend + 'static> = TokioMutex<T>;

@@ -161,7 +161,8 @@ impl<M: Machine + ?Sized> Group<M> {
         let server = self.inner.server_metrics.borrow_watched();
         if server.state == ServerState::Leader {
             // A leader that is a quorum by itself has no follower to confirm it.
-            if server.membership_config.membership().voter_ids().eq([server.id]) {
+            let configs = server.membership_config.membership().get_joint_config();
+            if configs.iter().all(|voters| voters.len() == 1 && voters.contains(&server.id)) {
                 return Some(Duration::ZERO);
             }
             drop(server);

@@ -2,16 +2,14 @@
 //!
 //! tokio's channel spreads its waiters by a random number of the runtime, which no seed controls. The wake-up order decides
 //! which of two followers is sent an entry first, and with it the whole simulated run. So waiters here use one queue, which
-//! is also cheaper than tokio's eight: openraft sends in each iteration of its core. Must never lose a wake-up: a receiver
-//! joins the queue before its last check.
+//! is also cheaper than tokio's eight: openraft sends in each iteration of its core.
 
+use super::change_signal::ChangeSignal;
 use openraft::OptionalSend;
 use openraft::OptionalSync;
 use openraft::async_runtime::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};
-use std::pin::pin;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use tokio::sync::Notify;
 
 /// See the module.
 #[derive(Debug)]
@@ -20,15 +18,11 @@ pub struct OrderedWatch;
 /// State shared by senders and receivers.
 struct WatchChannelState<T> {
     value: RwLock<T>,
-    /// Twice the number of changes, plus one once the last sender is dropped. Changes are counted under the value's lock.
-    state: AtomicU64,
+    /// Changes are counted under the value's lock.
+    signal: ChangeSignal,
     senders: AtomicUsize,
     receivers: AtomicUsize,
-    waiting: Notify,
 }
-
-const CLOSED: u64 = 1;
-const CHANGE: u64 = 2;
 
 impl<T> WatchChannelState<T> {
     // A lock is poisoned where `modify` of a sender panicked: openraft's task has ended by that, and its watchers
@@ -39,16 +33,6 @@ impl<T> WatchChannelState<T> {
 
     fn lock_write(&self) -> RwLockWriteGuard<'_, T> {
         self.value.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Returns the result for a receiver that has seen the changes up to `seen`, if it need not wait.
-    fn poll_change(&self, seen: &mut u64) -> Option<Result<(), RecvError>> {
-        let state = self.state.load(Ordering::Acquire);
-        if state & !CLOSED != *seen {
-            *seen = state & !CLOSED;
-            return Some(Ok(()));
-        }
-        (state & CLOSED != 0).then_some(Err(RecvError(())))
     }
 
     fn new_sender(self: &Arc<Self>) -> Sender<T> {
@@ -75,8 +59,7 @@ impl<T> Clone for Sender<T> {
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
         if self.0.senders.fetch_sub(1, Ordering::AcqRel) == 1 {
-            self.0.state.fetch_or(CLOSED, Ordering::AcqRel);
-            self.0.waiting.notify_waiters();
+            self.0.signal.close();
         }
     }
 }
@@ -84,7 +67,7 @@ impl<T> Drop for Sender<T> {
 /// The receiving side of an [`OrderedWatch`].
 pub struct Receiver<T> {
     shared: Arc<WatchChannelState<T>>,
-    /// The state, without [`CLOSED`], whose value was seen.
+    /// The version whose value was seen.
     seen: u64,
 }
 
@@ -108,10 +91,9 @@ impl Watch for OrderedWatch {
     fn channel<T: OptionalSend + OptionalSync>(init: T) -> (Sender<T>, Receiver<T>) {
         let shared = Arc::new(WatchChannelState {
             value: RwLock::new(init),
-            state: AtomicU64::new(0),
+            signal: ChangeSignal::default(),
             senders: AtomicUsize::new(0),
             receivers: AtomicUsize::new(0),
-            waiting: Notify::new(),
         });
         (shared.new_sender(), shared.new_receiver(0))
     }
@@ -137,11 +119,11 @@ impl<T: OptionalSend + OptionalSync> WatchSender<OrderedWatch, T> for Sender<T> 
         let mut value = self.0.lock_write();
         let modified = modify(&mut value);
         if modified {
-            self.0.state.fetch_add(CHANGE, Ordering::AcqRel);
+            self.0.signal.record_change();
         }
         drop(value);
         if modified {
-            self.0.waiting.notify_waiters();
+            self.0.signal.wake_waiters();
         }
         modified
     }
@@ -151,24 +133,13 @@ impl<T: OptionalSend + OptionalSync> WatchSender<OrderedWatch, T> for Sender<T> 
     }
 
     fn subscribe(&self) -> Receiver<T> {
-        self.0.new_receiver(self.0.state.load(Ordering::Acquire) & !CLOSED)
+        self.0.new_receiver(self.0.signal.version())
     }
 }
 
 impl<T: OptionalSend + OptionalSync> WatchReceiver<OrderedWatch, T> for Receiver<T> {
-    async fn changed(&mut self) -> Result<(), RecvError> {
-        let Self { shared, seen } = self;
-        loop {
-            if let Some(change) = shared.poll_change(seen) {
-                return change;
-            }
-            let mut turn = pin!(shared.waiting.notified());
-            turn.as_mut().enable();
-            if let Some(change) = shared.poll_change(seen) {
-                return change;
-            }
-            turn.await;
-        }
+    fn changed(&mut self) -> impl Future<Output = Result<(), RecvError>> + Send {
+        self.shared.signal.changed(&mut self.seen)
     }
 
     fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
@@ -177,7 +148,7 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<OrderedWatch, T> for Receiver
 
     fn borrow_and_update(&mut self) -> RwLockReadGuard<'_, T> {
         let value = self.shared.lock_read();
-        self.seen = self.shared.state.load(Ordering::Acquire) & !CLOSED;
+        self.seen = self.shared.signal.version();
         value
     }
 }

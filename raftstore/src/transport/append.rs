@@ -25,6 +25,7 @@ use super::rpc_error::{decode_failure_reason, rpc_error, rpc_rejected_error};
 use super::snapshot_holds::SnapshotHolds;
 use super::window::PeerAppendWindow;
 use crate::codec::ENTRY_OVERHEAD;
+use crate::runtime::poll_on_wake::PollOnWake;
 use crate::types::{AppendEntriesRequest, Entry, Payload, StreamAppendResult, TypeConfig};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -154,7 +155,7 @@ struct OutboundAppendStream<S> {
     in_flight_bytes: usize,
     next_sequence: u64,
     next_answer: u64,
-    floor: watch::Receiver<u64>,
+    floor_change: PollOnWake<'static, watch::Receiver<u64>>,
     /// The last index that the follower is known to have; `None` before the first request.
     matched: Option<u64>,
     progress: ProgressTimer,
@@ -171,8 +172,9 @@ where
 {
     let call = appender.queue.open_stream(appender.group).map_err(|failure| rpc_error(&failure))?;
     let timeout = timeout.max(appender.config.progress_timeout());
-    let state = OutboundAppendStream {
-        floor: appender.floor.index.subscribe(),
+    // Boxed, because each reply moves it.
+    let state = Box::new(OutboundAppendStream {
+        floor_change: wait_for_floor_change(appender.floor.index.subscribe()),
         matched: None,
         progress: ProgressTimer::new(appender.queue.clone(), timeout),
         pacer: CommitNoticePacer::new(appender.requests.clone()),
@@ -188,7 +190,7 @@ where
         in_flight_bytes: 0,
         next_sequence: 0,
         next_answer: 0,
-    };
+    });
     let answers = futures_util::stream::unfold(Some(state), |state| async move {
         let mut state = state?;
         let item = state.next().await?;
@@ -225,8 +227,8 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> OutboundAppendStream
                     request.into_iter().for_each(|request| self.stage_outgoing_request(request));
                 }
                 () = &mut self.waited, if self.waiting.is_some() => self.flush_commit_notice(),
-                Ok(()) = self.floor.changed() => {
-                    if let Some(end) = self.check_log_floor() {
+                floors = &mut self.floor_change => {
+                    if let Some(end) = self.check_log_floor(floors) {
                         return Some(end);
                     }
                 }
@@ -256,8 +258,9 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> OutboundAppendStream
     }
 
     /// The error that ends the stream if the log floor was raised above the follower's match index.
-    fn check_log_floor(&mut self) -> Option<AppendItem> {
-        let floor = *self.floor.borrow_and_update();
+    fn check_log_floor(&mut self, mut floors: watch::Receiver<u64>) -> Option<AppendItem> {
+        let floor = *floors.borrow_and_update();
+        self.floor_change = wait_for_floor_change(floors);
         let matched = self.matched.filter(|&matched| matched < floor)?;
         let group = self.appender.group;
         tracing::info!(%group, matched, floor, "a follower is too slow for the log: the leader sends it a snapshot");
@@ -271,7 +274,8 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> OutboundAppendStream
             && self.in_flight_bytes < self.appender.config.stream_window_bytes
     }
 
-    /// Encodes the next part, if there is one and the stream has capacity for it.
+    /// Encodes the next part, if there is one and the stream has capacity for it. Sends it at once if no reply is due and
+    /// the window has capacity too.
     fn prepare_next_frame(&mut self) -> Result<(), RPCError<TypeConfig>> {
         if self.ready.is_some() || !self.may_send() {
             return Ok(());
@@ -292,6 +296,12 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> OutboundAppendStream
                 "entry is too large for a frame: {size} bytes, at most {max}"
             )));
         }
+        if self.in_flight.is_empty()
+            && let Some(hold) = self.appender.window.try_acquire_capacity(bytes.len())
+        {
+            self.send_frame(bytes, entries.is_empty(), hold)?;
+            return self.prepare_next_frame();
+        }
         let room = self.appender.window.acquire_capacity(bytes.len());
         self.ready = Some(PendingAppendFrame { bytes, is_notice: entries.is_empty(), room });
         self.allow_reserved_window();
@@ -310,6 +320,15 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> OutboundAppendStream
 
     fn send_pending_frame(&mut self, hold: CapacityPermit) -> Result<(), RPCError<TypeConfig>> {
         let Some(PendingAppendFrame { bytes, is_notice, .. }) = self.ready.take() else { return Ok(()) };
+        self.send_frame(bytes, is_notice, hold)
+    }
+
+    fn send_frame(
+        &mut self,
+        bytes: Bytes,
+        is_notice: bool,
+        hold: CapacityPermit,
+    ) -> Result<(), RPCError<TypeConfig>> {
         if self.in_flight.is_empty() {
             self.progress.restart(Instant::now());
         }
@@ -353,6 +372,14 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> OutboundAppendStream
         }
         Ok(outcome)
     }
+}
+
+/// Returns the receiver once it has a new floor.
+fn wait_for_floor_change(mut floors: watch::Receiver<u64>) -> PollOnWake<'static, watch::Receiver<u64>> {
+    PollOnWake::new(async move {
+        floors.changed().await.expect("the stream's context holds the sender");
+        floors
+    })
 }
 
 async fn wait_for_window(ready: &mut Option<PendingAppendFrame>) -> CapacityPermit {

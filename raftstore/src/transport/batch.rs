@@ -78,7 +78,20 @@ impl FrameBatch {
         self.appends += u64::from(matches!(frame.kind, FrameKind::Append | FrameKind::Appended));
         self.holds.extend(frame.hold);
         self.push_segment(frame.bytes);
-        self.push_segment(frame.tail);
+        if !frame.tail.is_empty() {
+            self.push_segment(frame.tail);
+        }
+    }
+
+    /// Releases the capacity of a batch that was written. Only a small one keeps its buffers for the next, so that an idle
+    /// connection holds little memory.
+    fn reset(&mut self) {
+        if self.bytes < COPIED_BYTES_MAX {
+            self.holds.clear();
+            (self.bytes, self.frames, self.appends) = (0, 0, 0);
+        } else {
+            *self = Self::new(self.bytes_max);
+        }
     }
 
     fn push_segment(&mut self, bytes: Bytes) {
@@ -138,8 +151,8 @@ pub(crate) async fn write_batches<W>(
 where
     W: AsyncWrite + Unpin,
 {
+    let mut batch = FrameBatch::new(bytes_max);
     loop {
-        let mut batch = FrameBatch::new(bytes_max);
         take(&mut batch);
         if batch.frames == 0 {
             wake.notified().await;
@@ -150,11 +163,10 @@ where
         gather_appends(&mut batch, &mut take).await;
         batch.end_small_segment();
         let (frames, bytes) = (batch.frames, batch.bytes as u64);
-        let holds = std::mem::take(&mut batch.holds);
         if let Err(error) = write_and_flush(writer, &mut batch).await {
             return error;
         }
-        drop(holds);
+        batch.reset();
         add_to_counter(&counters.frames_sent, frames);
         add_to_counter(&counters.bytes_sent, bytes);
         add_to_counter(&counters.writes, 1);

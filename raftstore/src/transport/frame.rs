@@ -238,7 +238,10 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
     /// Reads what has arrived; `false` at the end of the stream.
     async fn fill_buffer(&mut self, reserve: usize) -> io::Result<bool> {
-        self.buffer.reserve(reserve);
+        // Earlier frames may still share the buffer, and then reserving allocates a new one.
+        if !self.buffer.is_empty() || self.buffer.capacity() < RESERVE_BYTES / 2 {
+            self.buffer.reserve(reserve);
+        }
         let read = self.from.read_buf(&mut self.buffer).await?;
         self.received_counter.fetch_add(read as u64, Ordering::Relaxed);
         Ok(read > 0)

@@ -19,6 +19,7 @@ use super::local::LocalNodeContext;
 use super::queue::LaneCallQueue;
 use super::stats::add_to_counter;
 use crate::network::Stream;
+use crate::runtime::poll_on_wake::PollOnWake;
 use crate::runtime::timer_grid::{sleep_aligned, sleep_to_nearest_line};
 use common::backoff::{Backoff, jitter};
 use proto::{GroupId, NodeId};
@@ -134,8 +135,8 @@ impl LaneConnectionTask {
             biased;
             error = write => format!("connection lost: {error}"),
             reason = read_replies(&mut reader, queue, &answered) => reason,
-            reason = monitor_liveness(&self.local.config, queue, &received) => reason,
-            reason = self.local.identity.wait_until_foreign(claim) => reason,
+            reason = PollOnWake::new(monitor_liveness(&self.local.config, queue, &received)) => reason,
+            reason = PollOnWake::new(self.local.identity.wait_until_foreign(claim)) => reason,
         };
         add_to_counter(&queue.lane_counters().connections_lost, 1);
         tracing::debug!(node = %self.local.node, lane = %queue.name, "{reason}");

@@ -27,6 +27,7 @@ use super::snapshot_stream::{SnapshotStream, SnapshotTransferFrame};
 use super::stats::add_to_counter;
 use crate::codec::DecodeError;
 use crate::network::Stream;
+use crate::runtime::poll_on_wake::PollOnWake;
 use crate::runtime::timer_grid::sleep_to_nearest_line;
 use bytes::BufMut;
 use common::task::SpawnBoxed;
@@ -131,7 +132,7 @@ impl InboundConnection {
             biased;
             error = write => format!("connection lost: {error}"),
             reason = self.read_frames(&mut reader) => reason,
-            reason = send_pongs_until_idle(&local.config, &outbox, &received) => reason,
+            reason = PollOnWake::new(send_pongs_until_idle(&local.config, &outbox, &received)) => reason,
         }
     }
 

@@ -17,6 +17,7 @@ use super::stats::add_to_counter;
 use crate::locks::lock_mutex;
 use crate::mutation::{Mutation, is_on};
 use crate::network::{Listener, Stream};
+use crate::runtime::poll_on_wake::PollOnWake;
 use bytes::Bytes;
 use common::refusals::RefusalLog;
 use common::task::SpawnBoxed;
@@ -228,8 +229,8 @@ impl TransportServerState {
         let session = InboundConnection::new(self.local.clone(), self.inbound.clone(), hello);
         let reason = tokio::select! {
             biased;
-            _ = superseded => "peer connected again".to_owned(),
-            reason = self.local.identity.wait_until_foreign(claim) => reason,
+            _ = PollOnWake::new(superseded) => "peer connected again".to_owned(),
+            reason = PollOnWake::new(self.local.identity.wait_until_foreign(claim)) => reason,
             reason = session.serve_connection(reader, writer) => reason,
         };
         tracing::debug!(node = %self.local.node, peer = %from, lane = lane.name(), "connection ended: {reason}");

@@ -35,6 +35,11 @@ impl PeerAppendWindow {
         }
     }
 
+    /// Capacity for a frame, if it is free. None is free while another frame waits.
+    pub(crate) fn try_acquire_capacity(&self, bytes: usize) -> Option<CapacityPermit> {
+        self.common.clone().try_acquire_many_owned(u32::try_from(bytes).ok()?).ok().map(Arc::new)
+    }
+
     /// Waits for capacity for a frame. One that is larger than the window is sent when little else is in flight.
     pub(crate) fn acquire_capacity(&self, bytes: usize) -> BoxFuture<'static, CapacityPermit> {
         acquire_byte_permits(self.common.clone(), bytes.min(self.common_bytes)).boxed()
