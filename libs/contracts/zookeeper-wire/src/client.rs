@@ -99,7 +99,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ZooKeeperClient<S> {
             let (xid, (zxid, code)) = <(i32, (i64, i32))>::read(&mut frame)?;
             match (xid, zxid, code) {
                 (PING_XID, HEARTBEAT_ZXID, _) => {}
-                (PING_XID, _, 0) if !self.inflight.is_empty() => self.early_pings.push_back(zxid),
+                (PING_XID, _, 0) if self.awaits_ping_reply() => self.early_pings.push_back(zxid),
                 _ => break (xid, zxid, code, frame),
             }
         };
@@ -121,6 +121,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ZooKeeperClient<S> {
     pub async fn call(&mut self, request: &Request) -> io::Result<Reply> {
         self.send(request);
         self.receive().await
+    }
+
+    fn awaits_ping_reply(&self) -> bool {
+        self.inflight.iter().filter(|(xid, _)| *xid == PING_XID).nth(self.early_pings.len()).is_some()
     }
 }
 

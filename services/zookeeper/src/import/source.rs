@@ -212,3 +212,22 @@ fn parse_znode(
         })),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use zookeeper_wire::ConnectResponse;
+
+    /// A source that answers a ping which was never sent fails the call, so such replies cannot pile up.
+    #[tokio::test]
+    async fn a_stray_ping_reply_is_malformed() {
+        let mut replies = bytes::BytesMut::new();
+        ConnectResponse { timeout_ms: 1, session: 1, password: Bytes::new(), is_read_only: None }
+            .encode(&mut replies);
+        Response::encode(-2, 0, &Ok(Response::Empty), &mut replies);
+        let stream = tokio::io::join(&replies[..], tokio::io::sink());
+        let mut client = ZooKeeperClient::connect(stream, &ConnectRequest::default()).await.unwrap();
+        let error = client.call(&Request::CloseSession {}).await.err();
+        assert_eq!(error.map(|it| it.kind()), Some(io::ErrorKind::InvalidData));
+    }
+}
