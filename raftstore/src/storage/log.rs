@@ -12,6 +12,7 @@ pub(crate) mod queue;
 pub(crate) mod record;
 pub(crate) mod recovery;
 mod relocation;
+mod resumable_read;
 pub(crate) mod salvage;
 pub(crate) mod segment;
 pub(crate) mod state;
@@ -29,20 +30,17 @@ use index::LogEntryRun;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use queue::{QueuedWrite, WriteCompletionCallback};
 use record::{LogWriteOperation, entry_bytes, index_after};
+use resumable_read::ResumableRead;
 use state::{GroupLogState, GroupStorage};
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 /// How often a disk read is attempted if its entries are moved or purged meanwhile.
 const READ_ATTEMPTS: usize = 8;
-
-/// How often a read for a follower checks, while it waits for the disk, whether the leader's term has ended.
-const TERM_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The tails of all groups together keep `tail_bytes_max` divided by this even if nobody needs them: after an election,
 /// the new leader sends its last entries to the followers that lack them.
@@ -55,6 +53,7 @@ pub(crate) struct GroupLog {
     pub(crate) group: Arc<GroupStorage>,
     /// See [`Self::for_openraft`].
     serves_openraft: bool,
+    replication_read: ResumableRead,
 }
 
 /// The entries that a read must fetch.
@@ -67,7 +66,7 @@ struct LogReadPlan {
 
 impl GroupLog {
     pub(crate) fn new(handle: Arc<StorageCloseGuard>, group: Arc<GroupStorage>) -> Self {
-        Self { handle, group, serves_openraft: false }
+        Self { handle, group, serves_openraft: false, replication_read: ResumableRead::default() }
     }
 
     /// The handle that openraft gets. Its writes overdraw a full [`queue`], and its streams defer payloads; see [`prefetch`].
@@ -211,14 +210,6 @@ impl GroupLog {
         Ok(())
     }
 
-    async fn wait_for_next_term(&self) {
-        let term = || self.group.lock_state().view.vote.map(|vote| vote.leader_id.term);
-        let first = term();
-        while term() == first {
-            tokio::time::sleep(TERM_CHECK_INTERVAL).await;
-        }
-    }
-
     async fn read_runs(&self, runs: Vec<LogEntryRun>) -> Result<Vec<Entry>, StorageError> {
         let (shared, group) = (Arc::clone(self.shared_storage()), self.group.id);
         let thread = shared.values.disk_reads().reserve(DiskReadKind::Log, 1).await;
@@ -321,14 +312,19 @@ impl RaftLogReader<TypeConfig> for GroupLog {
         Ok(self.read_entries(start, end, usize::MAX).await?)
     }
 
-    /// openraft calls this only to replicate. It discards what a former leader reads, but holds a purge and all commands behind it
-    /// until the read ends. So its read ends with the term, even if the disk hangs.
+    /// openraft calls this only to replicate, and gets no entries while a [`ResumableRead`] waits for the disk.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         let bytes_max = self.shared_storage().config.read_bytes_max;
-        tokio::select! {
-            biased;
-            entries = self.read_entries(start, end, bytes_max) => Ok(entries?),
-            () = self.wait_for_next_term(), if self.serves_openraft => Ok(Vec::new()),
+        let plan = self.group.lock_state().plan_read(start, end, bytes_max);
+        if plan.runs.is_empty() {
+            self.replication_read = ResumableRead::default();
+            return Ok(limit_entry_bytes(plan.memory, bytes_max));
+        }
+        let log = self.clone();
+        let read = Box::pin(async move { log.read_entries(start, end, bytes_max).await });
+        match self.serves_openraft {
+            true => Ok(self.replication_read.resume_or_start(start..end, read).await?),
+            false => Ok(read.await?),
         }
     }
 
