@@ -259,6 +259,10 @@ impl PeerTransport {
         self.request_lane(peer).is_some_and(|queue| queue.is_unreachable())
     }
 
+    pub(crate) fn is_lane_connected(&self, lane: LaneKind, peer: NodeId) -> bool {
+        self.get_or_create_peer(peer, "").lane_queue(&self.local, lane).is_connected()
+    }
+
     fn request_lane(&self, peer: NodeId) -> Option<Arc<LaneCallQueue>> {
         let peer = lock_mutex(&self.peers).known.get(&peer)?.clone();
         Some(peer.lane_queue(&self.local, LaneKind::Request))

@@ -30,7 +30,7 @@ pub(super) enum Request {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(super) enum LinkProbeKind {
     RoundTrip,
-    /// The time that 1 MiB adds to a round trip.
+    /// The time that 1 MiB adds to a round trip, or that round trip if it is longer.
     Bandwidth,
 }
 

@@ -9,7 +9,7 @@ use super::transfer::{LeaderTransferHandler, PROBE_INTERVAL, voters_sharing_any_
 use crate::service::{MetricKind, MetricsText};
 use bytes::Bytes;
 use common::task::SpawnBoxed;
-use futures_util::future::{join, join_all};
+use futures_util::future::{join, join_all, join3};
 use proto::{ClusterMap, FormatLevel, NodeView};
 use raftstore::{CallError, CallRejection, StorageStats, sleep_aligned};
 use shardctrler::ClusterChange;
@@ -148,7 +148,10 @@ async fn probe_peer(
 ) -> (LeaderFitnessProbeResult, LinkProbeResult) {
     let sent = Instant::now();
     let direct = async { (leadership.probe(peer).await, sent.elapsed()) };
-    match join(direct, is_reached_through_relay(leadership, peer, peers)).await {
+    let lanes = leadership.host.keep_lanes_connected(peer.node, leadership.probe_timeout());
+    let (direct, is_relayed, ()) =
+        join3(direct, is_reached_through_relay(leadership, peer, peers), lanes).await;
+    match (direct, is_relayed) {
         ((Ok(report), time), _) => (LeaderFitnessProbeResult::Report(report), LinkProbeResult::Direct(time)),
         ((Err(CallError::Refused(CallRejection::Unsupported(_))), time), _) => {
             // It sends no probes, so none is overdue.

@@ -51,8 +51,7 @@ impl LeaderTransferHandler {
     }
 
     pub(super) async fn measure_transfer_time(&self, peer: NodeId) -> Duration {
-        let time = self.host.measure_transfer_time(peer, self.probe_timeout()).await;
-        time.map_or(TRANSFER_TIME_MAX, |time| time.min(TRANSFER_TIME_MAX))
+        self.host.measure_transfer_time(peer, self.probe_timeout(), TRANSFER_TIME_MAX).await
     }
 
     /// Returns a function that gives the rates since this call. Probes and snapshots do not count.

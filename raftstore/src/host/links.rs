@@ -6,6 +6,7 @@ use crate::group::reads::decode_read_index;
 use crate::services;
 use crate::transport::{CallError, LaneKind};
 use bytes::Bytes;
+use futures_util::future::join3;
 use proto::{GroupId, NodeId};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -13,8 +14,8 @@ use tokio::time::{Instant, sleep};
 /// How long an urgent call waits behind others before it is repeated on the heartbeat lane.
 const OVERTAKE_DELAY: Duration = Duration::from_millis(200);
 
-/// The messages of a bandwidth probe grow, so that a narrow link never gets the large ones.
-const BANDWIDTH_PROBE_BYTES: [usize; 4] = [16 << 10, 64 << 10, 256 << 10, 1 << 20];
+/// The messages of a bandwidth probe grow, so that a narrow link never gets the large ones. The first fits TCP's initial window.
+const BANDWIDTH_PROBE_BYTES: [usize; 4] = [12 << 10, 64 << 10, 256 << 10, 1 << 20];
 
 impl Host {
     /// As [`call`](Self::call), but waits no longer than `deadline`. While no connection to `to` can be made, the request goes
@@ -167,30 +168,81 @@ impl Host {
         true
     }
 
-    /// Estimates within `timeout` how much longer than an empty message 1 MiB takes to `peer` and back. `None` if not even the
-    /// smallest message returns.
+    /// Estimates within `timeout` how much longer than an empty message 1 MiB takes to `peer` and back: at least a round trip, below
+    /// which jitter would decide, and at most `time_max`.
     #[doc(hidden)]
-    pub async fn measure_transfer_time(&self, peer: NodeId, timeout: Duration) -> Option<Duration> {
-        let began = Instant::now();
-        let (until, mut estimate) = (began + timeout, None::<Duration>);
-        // This one may have to connect, and the recorded one may have waited behind calls.
-        let round_trip = self.echo_bytes(peer, 0, until).await.then(|| began.elapsed())?;
-        let round_trip = round_trip.min(self.transport.round_trips().to_peer(peer));
+    pub async fn measure_transfer_time(
+        &self,
+        peer: NodeId,
+        timeout: Duration,
+        time_max: Duration,
+    ) -> Duration {
+        let ([.., unit], began) = (BANDWIDTH_PROBE_BYTES, Instant::now());
+        let (until, mut round_trip) = (began + timeout, timeout);
+        if !(self.is_slow_to_connect(peer, timeout) && self.transport.is_lane_connected(LaneKind::Bulk, peer))
+        {
+            if !self.echo_bytes(peer, 0, until).await {
+                return time_max;
+            }
+            round_trip = began.elapsed();
+        }
+        round_trip = round_trip.min(self.transport.round_trips().to_peer(peer));
+        let (mut estimate, mut last_bytes) = (time_max, None::<usize>);
         for bytes in self.bandwidth_probe_sizes() {
+            let sent = Instant::now();
+            let due = sent + round_trip + estimate * bytes as u32 / unit as u32;
             // A message that cannot return in time would be in the way of the next probe.
-            if estimate.is_some_and(|per_mib| Instant::now() + per_mib * bytes as u32 / (1 << 20) > until) {
+            if last_bytes.is_some() && due > until {
                 break;
             }
-            let sent = Instant::now();
-            let has_returned = self.echo_bytes(peer, bytes, until).await;
+            // The recorded round trip may have waited behind calls.
+            let passing = async {
+                if self.is_slow_to_connect(peer, timeout)
+                    && self.echo(LaneKind::Heartbeat, peer, timeout).await
+                {
+                    round_trip = round_trip.min(sent.elapsed());
+                }
+                std::future::pending::<bool>().await
+            };
+            let deadline = if last_bytes.is_some() { until } else { until.min(due) };
+            let has_returned = tokio::select! {
+                biased;
+                never = passing => never,
+                has_returned = self.echo_bytes(peer, bytes, deadline) => has_returned,
+            };
             let took = sent.elapsed().saturating_sub(round_trip);
-            let per_mib = took * (1 << 20) / bytes as u32;
+            let per_unit = |time: Duration| time * unit as u32 / bytes as u32;
+            // However wide the link is, TCP may take a round trip in each direction to double its window.
+            let doublings = last_bytes.replace(bytes).map_or(0, |last| bytes.div_ceil(last).ilog2());
+            estimate = estimate.max(per_unit(took.saturating_sub(round_trip * 2 * doublings)));
             if !has_returned {
-                return estimate.map(|earlier| per_mib.max(earlier));
+                break;
             }
-            estimate = Some(per_mib);
+            estimate = estimate.min(per_unit(took));
         }
-        estimate
+        estimate.max(round_trip).min(time_max)
+    }
+
+    /// The bytes per second of a link whose [measured transfer](Self::measure_transfer_time), there and back, takes `time`.
+    #[doc(hidden)]
+    pub fn bandwidth_at_transfer_time(time: Duration) -> f32 {
+        let [.., unit] = BANDWIDTH_PROBE_BYTES;
+        (2 * unit) as f32 / time.as_secs_f32()
+    }
+
+    /// Keeps the lanes of probes and elections from going idle, if `peer` is too distant to connect them on demand.
+    #[doc(hidden)]
+    pub async fn keep_lanes_connected(&self, peer: NodeId, probe_timeout: Duration) {
+        if self.is_slow_to_connect(peer, probe_timeout) {
+            // A lane goes on connecting after its call has timed out.
+            let echo = |lane| self.echo(lane, peer, probe_timeout / 2);
+            join3(echo(LaneKind::Bulk), echo(LaneKind::Heartbeat), echo(LaneKind::Entries)).await;
+        }
+    }
+
+    /// Whether the round trips of TCP, TLS and the handshake would take most of `timeout`.
+    fn is_slow_to_connect(&self, peer: NodeId, timeout: Duration) -> bool {
+        self.link_allowance(Some(peer)) > timeout / 2
     }
 
     fn bandwidth_probe_sizes(&self) -> [usize; 4] {
