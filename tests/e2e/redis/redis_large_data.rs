@@ -215,9 +215,44 @@ async fn a_large_reply_is_streamed() {
     assert!(reply == [value.as_str(); 80].join(" "), "{reply:.200}");
     assert_eq!(redis.reply().await, ":1000000");
 
-    assert_eq!(redis.0.ask(&mget).await.trim_end(), "*80");
+    // A node of this size has two spools, so the third reader gets none.
+    let (mut second, mut third) = (open().await, open().await);
+    for reader in [&mut redis, &mut second, &mut third] {
+        assert_eq!(reader.0.ask(&mget).await.trim_end(), "*80");
+    }
     assert_eq!(writer.call("SETRANGE k 0 y").await, ":1000000");
+    for _ in 0..80 {
+        assert!(second.reply().await == value);
+    }
     let mut rest = Vec::new();
-    in_time(redis.0.0.read_to_end(&mut rest)).await.expect("the node closes the connection");
+    in_time(third.0.0.read_to_end(&mut rest)).await.expect("the node closes the connection");
     assert!(rest.len() < reply.len() && !rest.contains(&b'y'));
+}
+
+/// A list that exceeds the memory for requests is read as one state while a writer keeps changing both of its ends.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_reply_is_served_under_constant_writes() {
+    let (_cluster, ports) = start_redis(one_node().with(&["memory_bytes_max=268435456"])).await;
+    let open = async || RedisConnection::open(&ports.address(0)).await;
+    let (mut redis, mut writer, item) = (open().await, open().await, "x".repeat(1_000_000));
+    for length in 1..=42 {
+        assert_eq!(call(&mut writer, &["RPUSH", "list", &item]).await, format!(":{length}"));
+    }
+    let write = async {
+        for round in 0..u32::MAX {
+            writer.send(&format!("MULTI\r\nLSET list 0 {round}\r\nLSET list -1 {round}\r\nEXEC")).await;
+            for expected in ["+OK", "+QUEUED", "+QUEUED", "+OK +OK"] {
+                assert_eq!(writer.reply().await, expected);
+            }
+        }
+    };
+    let reply = tokio::select! {
+        reply = redis.call("LRANGE list 0 -1") => reply,
+        () = write => unreachable!("the writer outlasts the reader"),
+    };
+    let items = Vec::from_iter(reply.split(' '));
+    assert!(
+        items.len() == 42 && items[0] == items[41] && items[1..41] == [item.as_str(); 40],
+        "{reply:.200}"
+    );
 }

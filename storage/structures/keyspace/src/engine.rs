@@ -35,6 +35,7 @@ use crate::quota::StoredSize;
 use crate::read_cache::{ReadCache, ReadRequest, StoreKey};
 use crate::receipts::ledger::ReceiptLedger;
 use crate::reply::{REPLY_BYTES_MAX, Reply, total_reply_bytes};
+use crate::reply_spool::ReplySpools;
 use crate::script_host::SharedScriptState;
 use crate::size::KEYS_MAX;
 use crate::store::{RedisStore, cluster_error_reply, unanswered_error, within};
@@ -82,6 +83,7 @@ pub struct CommandEngine {
     router: LaneRouter,
     new_lanes: Mutex<mpsc::UnboundedReceiver<NewLane>>,
     outage: Arc<OutageDetector>,
+    spools: ReplySpools,
 }
 
 /// How many items of a collection are read with its head; many commands then need no further read.
@@ -120,6 +122,7 @@ impl CommandEngine {
             router: LaneRouter::new(sender),
             new_lanes: Mutex::new(new_lanes),
             outage: Arc::default(),
+            spools: ReplySpools::new(host),
         }
     }
 

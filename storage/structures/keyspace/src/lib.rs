@@ -89,6 +89,7 @@ mod receipts;
 mod reply;
 mod reply_adapters;
 mod reply_pages;
+mod reply_spool;
 mod reservation;
 #[doc(hidden)]
 pub mod resp;

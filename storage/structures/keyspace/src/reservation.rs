@@ -1,4 +1,4 @@
-//! Reservations let a lane finish slow work on keys that other lanes change constantly.
+//! Reservations let a lane or a streamed reply finish slow work on keys that other lanes change constantly.
 //!
 //! A lane that keeps conflicting writes a reservation beside each contended head. Commits of other lanes are conditional on
 //! its absence, so their commands wait. A reservation only decides who goes first: every commit still checks the heads that
@@ -12,7 +12,7 @@ use common::btree::CollectBTree;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// How long a reservation outlasts a node that hangs, and how often its holder renews it.
 const TTL: Duration = Duration::from_millis(1_500);
@@ -93,6 +93,26 @@ impl HeldKeyReservations {
         }
     }
 
+    /// Reserves `heads` once no other holder has one. It polls slowly, so that writers get a turn between two such holders, and
+    /// gives up if the store takes no reservation.
+    ///
+    /// # Errors
+    /// Those of reading from the store.
+    pub(crate) async fn reserve_in_turn(&mut self, heads: &[StoreKey]) -> Result<(), Error> {
+        // The holder that was in the way may have left before it is looked for, so one failure proves nothing.
+        let mut unexplained_failures = 0;
+        while unexplained_failures < 2 {
+            sleep(RENEW_INTERVAL).await;
+            self.try_reserve_heads(heads.to_vec()).await;
+            if !self.is_empty() {
+                break;
+            }
+            let is_free = find_reserved_heads(&self.store, heads).await?.is_empty();
+            unexplained_failures = if is_free { unexplained_failures + 1 } else { 0 };
+        }
+        Ok(())
+    }
+
     /// Forgets the reservations that have expired, so that the lane reserves their heads again or waits for their new holder.
     ///
     /// # Errors
@@ -156,7 +176,7 @@ async fn wait_for_renewal(renewed_at: &mut Instant) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tokio::time::{sleep, timeout};
+    use tokio::time::timeout;
 
     /// Neither an attempt that ends before a renewal is due nor a slow renewal postpones the next one.
     #[tokio::test(start_paused = true)]

@@ -1,8 +1,11 @@
 //! Sends a reply that does not fit into memory, a page at a time.
 //!
-//! RESP needs the count first, and the store keeps no old versions. So a first pass counts and hashes the pages, and checks that
-//! no head has changed meanwhile. The second reads each page again as the client takes it, and fails unless it has the same hash.
-//! Every byte that is sent thus belongs to one state.
+//! RESP needs the count first, and the store keeps no old versions. So a first pass counts the pages, writes them to a
+//! [spool](crate::reply_spool), and checks that no head has changed meanwhile. After a change it starts again with the heads
+//! [reserved](crate::reservation). Writers thus wait for that pass, but never for the client.
+//!
+//! Without a spool, a second pass reads each page again as the client takes it, and fails unless it has the same hash. Either way,
+//! every byte that is sent belongs to one state.
 
 use super::{CommandEngine, READ_ATTEMPTS_MAX, has_deadline};
 use crate::budget::{EXCEEDS_MEMORY, MemoryMeter, ReplyMemory};
@@ -12,6 +15,8 @@ use crate::keyspace::scan_keys;
 use crate::read_cache::{ReadCache, cached_bytes};
 use crate::reply::Reply;
 use crate::reply_pages::{PagePosition, ReplyPage, read_page};
+use crate::reply_spool::{SpoolReader, SpoolWriter};
+use crate::reservation::{HeldKeyReservations, RESERVED_HEADS_MAX};
 use crate::scan::ScanRequest;
 use crate::store::cluster_error_reply;
 use crate::unit::ValidatedCommand;
@@ -21,6 +26,7 @@ use client::{ClusterTime, Error, Value};
 use common::btree::CollectBTree;
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
+use tokio::time::Instant;
 
 /// Pages grow until they reach one of these.
 const PAGE_BYTES_TARGET: usize = 1 << 20;
@@ -55,6 +61,10 @@ pub struct StreamedReply<'a> {
     heads: Option<ReadCache>,
     hasher: RandomState,
     unsent: VecDeque<PlannedPage>,
+    /// If there is one, it replaces `unsent`.
+    spool: Option<SpoolReader<'a>>,
+    /// Whether the first pass has stopped at a hash with expired fields.
+    has_expired_fields: bool,
 }
 
 #[derive(Debug)]
@@ -87,6 +97,8 @@ impl<'a> StreamedReply<'a> {
             heads: None,
             hasher: RandomState::new(),
             unsent: VecDeque::new(),
+            spool: None,
+            has_expired_fields: false,
         }
     }
 
@@ -95,14 +107,34 @@ impl<'a> StreamedReply<'a> {
     /// # Errors
     /// The reply to send instead.
     pub async fn begin(&mut self) -> Result<Vec<u8>, Reply> {
-        for _ in 0..READ_ATTEMPTS_MAX {
+        let engine = self.engine;
+        let heads = match self.read {
+            StreamedRead::Command(command) => Vec::from_iter(command.named_heads().take(RESERVED_HEADS_MAX)),
+            StreamedRead::Keys(..) => Vec::new(),
+        };
+        let first_key = heads.first().map(|head| head.1.as_slice()).unwrap_or_default();
+        for attempt in 0..READ_ATTEMPTS_MAX {
+            (self.spool, self.heads) = (None, None);
             self.unsent.clear();
-            self.reset_heads().await.map_err(|error| cluster_error_reply(&error))?;
-            // An error may stem from a change, too.
-            let header = self.plan_pages().await;
-            if header.as_ref().err() != Some(&CHANGED) && self.is_unchanged().await? {
+            self.memory.shrink_to(0);
+            let spool = engine.spools.open(first_key, attempt > 0).await;
+            let mut reservations = HeldKeyReservations::new(engine.store.clone());
+            if attempt > 0 && spool.is_some() && !heads.is_empty() {
+                reservations.reserve_in_turn(&heads).await.map_err(|error| cluster_error_reply(&error))?;
+            }
+            let (is_reserved, mut renewed_at) = (!reservations.is_empty(), Instant::now());
+            let header = tokio::select! {
+                biased;
+                never = reservations.keep_alive(&mut renewed_at) => match never {},
+                header = Box::pin(self.run_first_pass(spool)) => header,
+            };
+            reservations.release_heads().await;
+            // The writers that have waited would break a second pass.
+            let lacks_spool = is_reserved && header.is_ok() && self.spool.is_none();
+            if header.as_ref().err() != Some(&CHANGED) && !lacks_spool {
                 return header;
             }
+            self.remove_expired_fields().await;
         }
         Err(CHANGED)
     }
@@ -112,12 +144,37 @@ impl<'a> StreamedReply<'a> {
     /// # Errors
     /// If the page has changed or cannot be read. The connection must close.
     pub async fn next_page(&mut self) -> Result<Option<Vec<u8>>, Reply> {
+        if let Some(spool) = &mut self.spool {
+            return spool.next_page().await.map_err(|error| cluster_error_reply(&error));
+        }
         let Some(page) = self.unsent.pop_front() else { return Ok(None) };
         self.read_again(&page).await.map(Some)
     }
 
+    async fn run_first_pass(&mut self, spool: Option<SpoolWriter<'a>>) -> Result<Vec<u8>, Reply> {
+        self.reset_heads().await.map_err(|error| cluster_error_reply(&error))?;
+        // An error may stem from a change, too.
+        let header = self.plan_pages(spool).await;
+        if header.as_ref().err() != Some(&CHANGED) && self.is_unchanged().await? {
+            header
+        } else {
+            Err(CHANGED)
+        }
+    }
+
+    /// Any read of the hash removes them. That takes a lane, so the head must not be reserved.
+    async fn remove_expired_fields(&mut self) {
+        if let (true, StreamedRead::Command(command)) =
+            (std::mem::take(&mut self.has_expired_fields), self.read)
+        {
+            let spec = find_command(b"hlen").expect("HLEN is in the table");
+            self.engine
+                .execute_read(&ValidatedCommand::internal(spec, command.db, command.words[1].clone()))
+                .await;
+        }
+    }
+
     async fn reset_heads(&mut self) -> Result<(), Error> {
-        self.heads = None;
         let StreamedRead::Command(command) = self.read else { return Ok(()) };
         let meter = MemoryMeter::for_read();
         let heads = ReadCache::new(&meter);
@@ -129,7 +186,7 @@ impl<'a> StreamedReply<'a> {
         Ok(())
     }
 
-    async fn plan_pages(&mut self) -> Result<Vec<u8>, Reply> {
+    async fn plan_pages(&mut self, mut spool: Option<SpoolWriter<'a>>) -> Result<Vec<u8>, Reply> {
         let (mut position, mut count, mut total) = (PagePosition::default(), 1, 0);
         loop {
             let (reply, next) = match self.read_within_memory(&position, count).await {
@@ -153,9 +210,17 @@ impl<'a> StreamedReply<'a> {
                 let count = if position.items.is_some() { items } else { count };
                 self.unsent.push_back(PlannedPage { position, count, hash: self.hasher.hash_one(&body) });
             }
-            let Some(next) = next else { return Ok(format!("{kind}{total}\r\n").into_bytes()) };
-            position = next;
             count = (PAGE_BYTES_TARGET / (body.len() / count + 1)).clamp(1, PAGE_ITEMS_MAX.min(2 * count));
+            if let Some(writer) = spool.take() {
+                spool = writer.append(body).await;
+            }
+            let Some(next) = next else {
+                if let Some(writer) = spool {
+                    self.spool = writer.finish().await;
+                }
+                return Ok(format!("{kind}{total}\r\n").into_bytes());
+            };
+            position = next;
         }
     }
 
@@ -163,6 +228,9 @@ impl<'a> StreamedReply<'a> {
         self.memory.shrink_to(0);
         if let Some(heads) = self.heads.take() {
             return self.are_heads_unchanged(heads).await.map_err(|error| cluster_error_reply(&error));
+        }
+        if self.spool.is_some() {
+            return Ok(true);
         }
         // The set of keys has no version. A trial gives a client of a busy database an error instead of a broken connection.
         let pages = std::mem::take(&mut self.unsent);
@@ -272,11 +340,7 @@ impl<'a> StreamedReply<'a> {
             let page = page.map_err(Reply::from);
             let Some(heads) = &mut self.heads else { return Ok(page) };
             if effects.has_expired_fields {
-                // Any read of the hash removes them.
-                let spec = find_command(b"hlen").expect("HLEN is in the table");
-                engine
-                    .execute_read(&ValidatedCommand::internal(spec, command.db, command.words[1].clone()))
-                    .await;
+                self.has_expired_fields = true;
                 return Ok(Err(CHANGED));
             }
             if !effects.expired.is_empty() {
