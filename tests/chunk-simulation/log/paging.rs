@@ -6,6 +6,7 @@ use client::Transaction;
 use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use service_partitions::{Compression, Error, Isolation, Record, RecordBatch, SPACE};
+use std::time::Duration;
 
 /// Only the first page reads and decodes the stored batch. The kept batch respects the partition's start, and goes when idle.
 #[test]
@@ -52,6 +53,8 @@ fn followers_share_a_page() {
     run(async {
         let nodes = LogNodes::new(1);
         let log = nodes.log(1);
+        // So that the reads overlap.
+        let delay_read = || nodes.cluster.stall_next_read("/entry/", Duration::from_millis(10));
         for filler in [1_u8, 2] {
             let partition = nodes.create("followed", &[]).await;
             let record = Record { value: Some(vec![filler; 3_000].into()), ..Record::default() };
@@ -61,17 +64,19 @@ fn followers_share_a_page() {
             for end in 1..=2 {
                 log.append(&partition, batch.clone()).await.unwrap();
                 let bounds = log.bounds(&partition).await.unwrap();
+                delay_read();
                 let fetches =
                     (0..50).map(|_| log.fetch(&partition, bounds, 0, 1 << 20, Isolation::ReadCommitted));
                 let fetched = Vec::from_iter(join_all(fetches).await.into_iter().map(Result::unwrap));
                 assert!(fetched.iter().all(|it| it.next_offset == end && it.batches.as_ptr() == fetched[0].batches.as_ptr()));
 
+                delay_read();
                 let reads = (0..50).map(|_| log.read(&partition, 0, 10, 1 << 20));
                 let pages = Vec::from_iter(join_all(reads).await.into_iter().map(Result::unwrap));
                 assert!(pages.iter().all(|page| page.next_offset == end && page.records[0].1 == record));
                 let copies =
                     pages.iter().map(|page| page.records[0].1.value.as_ref().unwrap().as_ptr()).collect_set();
-                assert!(copies.len() < pages.len() / 2, "{} copies", copies.len());
+                assert_eq!(copies.len(), 1);
             }
             log.delete_topic("followed").await.unwrap();
         }
