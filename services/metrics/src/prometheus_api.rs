@@ -7,15 +7,19 @@ mod deletion;
 mod error;
 mod health;
 mod label_search;
+mod paging;
 mod parameters;
 mod queries;
 mod response;
 
+use axum::body::Body;
 use axum::extract::{Extension, Path, State};
 use axum::http::Uri;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use error::{ApiError, ErrorBody};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use paging::PageCursor;
 use parameters::{END, LIMIT, MATCH, Parameter, Parameters, QUERY, START, STEP, TIME, TIMEOUT};
 use parameters::{LIMIT_PER_METRIC, METRIC};
 use response::success;
@@ -44,6 +48,15 @@ enum Endpoint {
     LabelValues(String),
     Metadata,
     BuildInfo,
+}
+
+/// A request that waits holds only its body, which the budget counts, and no copy of it.
+struct ApiRequest {
+    endpoint: Endpoint,
+    host: Host,
+    holder: BudgetHolder,
+    uri: Uri,
+    form: Bytes,
 }
 
 /// The endpoints that take both `GET` and `POST`: the path, the operation ids of the two methods, and the summary.
@@ -135,44 +148,96 @@ impl Endpoint {
         }
     }
 
+    /// A page that fails after the first breaks the response, so that no client takes a part for the whole.
     async fn respond(self, host: Host, holder: BudgetHolder, uri: Uri, form: Bytes) -> Response {
-        let responding = async {
-            // A request that waits holds only its body, which the budget counts, and no copy of it.
-            let parse = || Parameters::parse(uri.query().unwrap_or_default(), &form, self.parameters());
-            let timeout = parse()?.timeout()?;
-            let in_slot = async {
-                let slots =
-                    if matches!(self, Self::Query | Self::QueryRange) { &QUERY_SLOTS } else { &SEARCH_SLOTS };
-                let (slot, parameters) =
-                    (BudgetHolder::wait_for_turn(BlockingWorkPermit::acquire(slots)).await, parse()?);
-                let account =
-                    host.memory().account("metrics queries", MemoryClass::Read).with_holder(&holder);
-                MemoryMeter::run(&account, |meter| self.execute(&host, &parameters, &slot, meter)).await
-            };
-            let running = holder.limit_run_time(QUERY_TIMEOUT, Box::pin(in_slot));
-            tokio::time::timeout(timeout, running).await.ok().flatten().ok_or(QueryError::Timeout)?
+        let request = ApiRequest { endpoint: self, host, holder, uri, form };
+        let (response, cursor) = match request.read_page(PageCursor::default()).await {
+            Ok((response, cursor)) if cursor.after.is_some() => (response, cursor),
+            Ok((response, _)) => return response,
+            Err(error) => return error.into_response(),
         };
-        responding.await.into_response()
+        let rest = stream::try_unfold((request, cursor), |(request, cursor)| async move {
+            if cursor.after.is_none() {
+                return Ok::<_, axum::Error>(None);
+            }
+            let (page, cursor) =
+                request.read_page(cursor).await.map_err(|error| axum::Error::new(error.message))?;
+            Ok(Some((page.into_body().into_data_stream(), (request, cursor))))
+        });
+        response.map(|first| Body::from_stream(first.into_data_stream().chain(rest.try_flatten())))
+    }
+}
+
+impl ApiRequest {
+    fn parse(&self) -> Result<Parameters, ApiError> {
+        Parameters::parse(self.uri.query().unwrap_or_default(), &self.form, self.endpoint.parameters())
+    }
+
+    async fn read_page(&self, mut cursor: PageCursor) -> Result<(Response, PageCursor), ApiError> {
+        let timeout = self.parse()?.timeout()?;
+        let in_slot = async move {
+            let is_query = matches!(self.endpoint, Endpoint::Query | Endpoint::QueryRange);
+            let slots = if is_query { &QUERY_SLOTS } else { &SEARCH_SLOTS };
+            let (slot, parameters) =
+                (BudgetHolder::wait_for_turn(BlockingWorkPermit::acquire(slots)).await, self.parse()?);
+            let account =
+                self.host.memory().account("metrics queries", MemoryClass::Read).with_holder(&self.holder);
+            loop {
+                let (response, next) = MemoryMeter::run(&account, |meter| {
+                    self.try_page(&parameters, &slot, meter, cursor.clone())
+                })
+                .await?;
+                match response {
+                    Some(response) => return Ok::<_, ApiError>((response, next)),
+                    None => cursor = next,
+                }
+            }
+        };
+        let running = self.holder.limit_run_time(QUERY_TIMEOUT, Box::pin(in_slot));
+        tokio::time::timeout(timeout, running).await.ok().flatten().ok_or(QueryError::Timeout)?
+    }
+
+    /// Gives no response if the page must be read again, with the smaller size of the returned cursor.
+    async fn try_page(
+        &self,
+        parameters: &Parameters,
+        slot: &BlockingWorkPermit,
+        meter: MemoryMeter,
+        mut cursor: PageCursor,
+    ) -> Result<(Option<Response>, PageCursor), ApiError> {
+        let mut next = cursor.clone();
+        let result = self.execute(parameters, slot, &meter, &mut next).await;
+        match result {
+            Ok(response) => {
+                next.size = cursor.size.after_success(&meter);
+                Ok((Some(response), next))
+            }
+            Err(error) => {
+                cursor.size = cursor.size.after_failure(&meter).filter(|_| next.is_divisible).ok_or(error)?;
+                Ok((None, cursor))
+            }
+        }
     }
 
     async fn execute(
         &self,
-        host: &Host,
         parameters: &Parameters,
         slot: &BlockingWorkPermit,
-        meter: MemoryMeter,
+        meter: &MemoryMeter,
+        cursor: &mut PageCursor,
     ) -> Result<Response, ApiError> {
-        match self {
-            Self::Query => queries::instant_query(host, parameters, slot, &meter).await,
-            Self::QueryRange => queries::range_query(host, parameters, slot, &meter).await,
-            Self::QueryExemplars => queries::exemplar_query(parameters, slot, &meter).await,
-            Self::Series => label_search::list_series(host, parameters, slot, &meter).await,
-            Self::Labels => label_search::list_label_names(host, parameters, slot, &meter).await,
-            Self::LabelValues(name) => {
-                label_search::list_label_values(host, name, parameters, slot, &meter).await
+        let host = &self.host;
+        match &self.endpoint {
+            Endpoint::Query => queries::instant_query(host, parameters, slot, meter, cursor).await,
+            Endpoint::QueryRange => queries::range_query(host, parameters, slot, meter, cursor).await,
+            Endpoint::QueryExemplars => queries::exemplar_query(parameters, slot, meter).await,
+            Endpoint::Series => label_search::list_series(host, parameters, slot, meter, cursor).await,
+            Endpoint::Labels => label_search::list_label_names(host, parameters, slot, meter, cursor).await,
+            Endpoint::LabelValues(name) => {
+                label_search::list_label_values(host, name, parameters, slot, meter, cursor).await
             }
-            Self::Metadata => success(&meter, &json!({}), false),
-            Self::BuildInfo => build_info(&meter),
+            Endpoint::Metadata => success(meter, &json!({})),
+            Endpoint::BuildInfo => build_info(meter),
         }
     }
 }
@@ -187,5 +252,5 @@ fn build_info(meter: &MemoryMeter) -> Result<Response, ApiError> {
         "buildDate": "",
         "goVersion": "",
     });
-    success(meter, &info, false)
+    success(meter, &info)
 }

@@ -2,17 +2,19 @@
 
 use super::admission::run_request;
 use super::parameters::{self, HOUR_MS, MILLISECOND_NS, duration_ms, now_ns, parse_query, range_ns, time_ns};
-use super::response::{ApiError, JsonWriter, LabelsJson, success};
+use super::response::{ApiError, JsonWriter, LabelsJson, json_response, success};
 use axum::Extension;
+use axum::body::Body;
 use axum::extract::{Query, State};
 use axum::response::Response;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use service_host::{BudgetHolder, Host};
 use service_lines::LineStore;
-use service_logql::{EntryRange, LogqlQuery};
+use service_logql::{EntryRange, LogQuery, LogqlQuery};
 use service_promql::QueryResult;
-use service_series::{Labels, MemoryMeter, Sample};
+use service_series::{Labels, MemoryMeter, PageSize, Sample};
 use std::io;
 
 /// Without a step, a range is divided into about this many.
@@ -98,26 +100,93 @@ pub(super) async fn range_query(
     );
     range.interval_ns =
         (duration_ms("interval", &request.interval)?.unwrap_or(0) * MILLISECOND_NS).unsigned_abs();
-    let (store, text, range) = (&LineStore::of(&host), &request.query, &range);
-    run_request(&host, &holder, |meter| async move {
-        match parse_query(text).await? {
+    let (text, size) = (request.query, PageSize::default());
+    let first = RangePage { host, holder, text, step_ms, range, size, is_first: true };
+    let (response, next) = first.read().await?;
+    if next.is_none() {
+        return Ok(response);
+    }
+    // A page that fails breaks the response, so that no client takes a part for the whole.
+    let rest = stream::try_unfold(next, |page| async move {
+        let Some(page) = page else { return Ok::<_, axum::Error>(None) };
+        let (response, next) = page.read().await.map_err(|error| axum::Error::new(error.0))?;
+        Ok(Some((response.into_body().into_data_stream(), next)))
+    });
+    Ok(response.map(|first| Body::from_stream(first.into_data_stream().chain(rest.try_flatten()))))
+}
+
+/// A page of a range query that has yet to be read. A query for numbers has only one.
+#[derive(Clone)]
+struct RangePage {
+    host: Host,
+    holder: BudgetHolder,
+    text: String,
+    step_ms: i64,
+    range: EntryRange,
+    size: PageSize,
+    is_first: bool,
+}
+
+enum PageOutcome {
+    /// With the next page.
+    Written(Box<(Response, Option<RangePage>)>),
+    /// With the size to try instead.
+    TooLarge(PageSize),
+}
+
+impl RangePage {
+    /// Also returns the next page.
+    async fn read(mut self) -> Result<(Response, Option<Self>), ApiError> {
+        loop {
+            let outcome = run_request(&self.host, &self.holder, |meter| self.try_read(meter)).await?;
+            match outcome {
+                PageOutcome::Written(page) => return Ok(*page),
+                PageOutcome::TooLarge(size) => self.size = size,
+            }
+        }
+    }
+
+    async fn try_read(&self, meter: MemoryMeter) -> Result<PageOutcome, ApiError> {
+        match parse_query(&self.text).await? {
             LogqlQuery::Log(query) => {
-                let found = query.entries(store, &meter, range).await?;
-                let write = move |out: &mut JsonWriter| {
-                    out.array(&found.streams, |out, (labels, entries)| out.stream(labels, entries))
-                };
-                result(&meter, "streams", write).await
+                let outcome = self.read_entries(&query, &meter).await;
+                outcome
+                    .or_else(|error| self.size.after_failure(&meter).map(PageOutcome::TooLarge).ok_or(error))
             }
             LogqlQuery::Metric(query) => {
-                let matrix = query.range(store, &meter, (start_ms, end_ms), step_ms).await?;
+                let times_ms =
+                    (self.range.time_ns.start / MILLISECOND_NS, self.range.time_ns.end / MILLISECOND_NS);
+                let matrix = query.range(&LineStore::of(&self.host), &meter, times_ms, self.step_ms).await?;
                 let write = |out: &mut JsonWriter, (labels, samples): (_, Vec<_>)| {
                     series(out, &labels, ["values", "[", "]"], &samples)
                 };
-                result(&meter, "matrix", move |out| out.array(matrix, write)).await
+                let response = result(&meter, "matrix", move |out| out.array(matrix, write)).await?;
+                Ok(PageOutcome::Written(Box::new((response, None))))
             }
         }
-    })
-    .await
+    }
+
+    async fn read_entries(&self, query: &LogQuery, meter: &MemoryMeter) -> Result<PageOutcome, ApiError> {
+        let (found, rest) =
+            query.entry_page(&LineStore::of(&self.host), meter, &self.range, self.size).await?;
+        let (is_first, is_last) = (self.is_first, rest.is_none());
+        let write = move |out: &mut JsonWriter| {
+            out.raw(if is_first {
+                r#"{"status":"success","data":{"resultType":"streams","result":["#
+            } else {
+                ""
+            })?;
+            for (index, (labels, entries)) in found.streams.iter().enumerate() {
+                out.raw(if is_first && index == 0 { "" } else { "," })?;
+                out.stream(labels, entries)?;
+            }
+            out.raw(if is_last { r#"],"stats":{}}}"# } else { "" })
+        };
+        let response = json_response(meter, write).await?;
+        let size = self.size.after_success(meter);
+        let next = rest.map(|range| Self { range, size, is_first: false, ..self.clone() });
+        Ok(PageOutcome::Written(Box::new((response, next))))
+    }
 }
 
 /// Grafana needs the type before the result.

@@ -162,6 +162,14 @@ pub(super) async fn success(
         }
         out.raw("}")
     };
+    json_response(meter, write).await
+}
+
+/// A response, or a page of one, that is what `write` writes.
+pub(super) async fn json_response(
+    meter: &MemoryMeter,
+    write: impl FnOnce(&mut JsonWriter) -> io::Result<()> + Send + 'static,
+) -> Result<Response, ApiError> {
     let json = JsonWriter::fill(meter, write).await?;
     Ok(([(CONTENT_TYPE, "application/json")], Extension(ReservedBody), json).into_response())
 }

@@ -1,8 +1,9 @@
 //! The endpoints that list series, label names and label values.
 
 use super::error::ApiError;
+use super::paging::PageCursor;
 use super::parameters::{MATCH, Parameters};
-use super::response::{LabelsJson, json_bytes, success};
+use super::response::{LabelsJson, json_bytes, list_response};
 use axum::response::Response;
 use common::btree::CollectBTree;
 use proto::Error;
@@ -11,6 +12,7 @@ use service_host::Host;
 use service_metrics_definitions::BlockingWorkPermit;
 use service_series::{Matcher, MemoryMeter, SeriesReader, SeriesStore};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// A longer list is truncated, with a warning.
 const RESULTS_MAX: usize = 100_000;
@@ -32,13 +34,14 @@ pub(super) async fn list_series(
     parameters: &Parameters,
     slot: &BlockingWorkPermit,
     meter: &MemoryMeter,
+    cursor: &mut PageCursor,
 ) -> Result<Response, ApiError> {
     parameters.all(MATCH).next().ok_or_else(|| MATCH.missing())?;
     let find = |LabelSearch { reader, matchers, from_ms, to_ms, limit }| async move {
         let found = reader.label_sets(&matchers, from_ms, to_ms, limit).await?;
         Ok(found.into_iter().map(LabelsJson).collect())
     };
-    list_union(host, parameters, slot, meter, find).await
+    list_union(host, parameters, slot, meter, cursor, find).await
 }
 
 pub(super) async fn list_label_names(
@@ -46,11 +49,12 @@ pub(super) async fn list_label_names(
     parameters: &Parameters,
     slot: &BlockingWorkPermit,
     meter: &MemoryMeter,
+    cursor: &mut PageCursor,
 ) -> Result<Response, ApiError> {
     let find = |LabelSearch { reader, matchers, from_ms, to_ms, limit }| async move {
         reader.label_names(&matchers, from_ms, to_ms, limit).await
     };
-    list_union(host, parameters, slot, meter, find).await
+    list_union(host, parameters, slot, meter, cursor, find).await
 }
 
 pub(super) async fn list_label_values(
@@ -59,12 +63,13 @@ pub(super) async fn list_label_values(
     parameters: &Parameters,
     slot: &BlockingWorkPermit,
     meter: &MemoryMeter,
+    cursor: &mut PageCursor,
 ) -> Result<Response, ApiError> {
     let name = &unescape_name(name).unwrap_or_else(|| name.to_owned());
     let find = |LabelSearch { reader, matchers, from_ms, to_ms, limit }| async move {
         reader.label_values(name, &matchers, from_ms, to_ms, limit).await
     };
-    list_union(host, parameters, slot, meter, find).await
+    list_union(host, parameters, slot, meter, cursor, find).await
 }
 
 /// Responds with the sorted union of what `find` gives for each `match[]`.
@@ -73,33 +78,37 @@ async fn list_union<T, F>(
     parameters: &Parameters,
     slot: &BlockingWorkPermit,
     meter: &MemoryMeter,
+    cursor: &mut PageCursor,
     find: impl Fn(LabelSearch) -> F,
 ) -> Result<Response, ApiError>
 where
-    T: Ord + Serialize + Send + 'static,
+    T: AsRef<str> + Ord + Serialize + Send + 'static,
     F: Future<Output = Result<Vec<T>, Error>>,
 {
     let ((from_ms, to_ms), limit) = (parameters.optional_range_ms()?, parameters.limit()?.min(RESULTS_MAX));
-    let reader = SeriesStore::of(host).reader().await?.with_meter(meter);
+    let reader = SeriesStore::of(host).reader().await?.with_meter(meter).with_page(&cursor.page());
+    cursor.is_divisible = true;
+    // One more than the limit shows that there are more.
+    let items_max = cursor.size.items_max().min(limit - cursor.sent_items + 1);
     let mut selectors: Vec<Option<&str>> = parameters.all(MATCH).map(Some).collect();
     selectors.resize(selectors.len().max(1), None);
-    let (mut union, mut is_truncated, mut charge) = (BTreeSet::new(), false, meter.empty());
+    let (mut union, mut charge) = (BTreeSet::<T>::new(), meter.empty());
     for selector in selectors {
         let matchers = parse_matchers(selector, slot).await?;
         let _matchers = meter.charge(matchers.iter().map(Matcher::memory_bytes).sum())?;
-        // One more than the limit shows that there are more.
-        let search = LabelSearch { reader: reader.clone(), matchers, from_ms, to_ms, limit: limit + 1 };
+        let search = LabelSearch { reader: reader.clone(), matchers, from_ms, to_ms, limit: items_max };
         union.append(&mut find(search).await?.into_iter().collect_set());
-        while union.len() > limit {
-            is_truncated |= union.pop_last().is_some();
+        while union.len() > items_max {
+            union.pop_last();
         }
         let bytes;
         (bytes, union) =
             slot.run_blocking(move || (json_bytes(&union) + union.len() * RESULT_BYTES, union)).await?;
         charge.resize(bytes)?;
     }
-    let meter = meter.clone();
-    slot.run_blocking(move || success(&meter, &union, is_truncated)).await?
+    let end = union.last().filter(|_| union.len() == items_max).map(|last| Arc::<str>::from(T::as_ref(last)));
+    let (frame, meter) = (cursor.advance(union.len(), limit, end, Vec::new()), meter.clone());
+    slot.run_blocking(move || list_response(&meter, &union, &frame)).await?
 }
 
 pub(super) async fn parse_matchers(

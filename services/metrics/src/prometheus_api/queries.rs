@@ -1,13 +1,14 @@
 //! The endpoints that take a PromQL expression.
 
 use super::error::ApiError;
+use super::paging::PageCursor;
 use super::parameters::{END, Parameters, START, STEP, TIME};
 use super::response::{instant_response, matrix_response, success};
 use axum::response::Response;
 use serde_json::json;
 use service_host::Host;
 use service_metrics_definitions::BlockingWorkPermit;
-use service_promql::WithWarnings;
+use service_promql::{QueryResult, WithWarnings};
 use service_series::{MemoryMeter, SeriesStore};
 
 pub(super) async fn instant_query(
@@ -15,11 +16,14 @@ pub(super) async fn instant_query(
     parameters: &Parameters,
     slot: &BlockingWorkPermit,
     meter: &MemoryMeter,
+    cursor: &mut PageCursor,
 ) -> Result<Response, ApiError> {
     let (query, time_ms, limit) =
         (parameters.query(slot).await?, parameters.time_ms(TIME)?, parameters.limit()?);
-    let reader = SeriesStore::of(host).reader().await?.with_meter(meter);
-    let time_ms = match time_ms {
+    cursor.is_divisible = query.is_per_series();
+    let page = cursor.page();
+    let reader = SeriesStore::of(host).reader().await?.with_meter(meter).with_page(&page);
+    let time_ms = match time_ms.or(cursor.time_ms) {
         Some(time_ms) => time_ms,
         None => {
             // The latest that it can be, so that a sample which another node has just stamped is not in the future.
@@ -28,7 +32,13 @@ pub(super) async fn instant_query(
         }
     };
     let WithWarnings { value, warnings, .. } = query.instant_with_warnings(&reader, time_ms).await?;
-    instant_response((value, warnings), time_ms, limit, slot, meter).await
+    let found = match &value {
+        QueryResult::Vector(vector) => vector.len(),
+        QueryResult::Matrix(matrix) => matrix.len(),
+        QueryResult::Scalar(_) | QueryResult::String(_) => 0,
+    };
+    cursor.time_ms = Some(time_ms);
+    instant_response(value, cursor.advance(found, limit, page.end(), warnings), time_ms, slot, meter).await
 }
 
 pub(super) async fn range_query(
@@ -36,15 +46,19 @@ pub(super) async fn range_query(
     parameters: &Parameters,
     slot: &BlockingWorkPermit,
     meter: &MemoryMeter,
+    cursor: &mut PageCursor,
 ) -> Result<Response, ApiError> {
     let start_ms = parameters.time_ms(START)?.ok_or_else(|| START.missing())?;
     let end_ms = parameters.time_ms(END)?.ok_or_else(|| END.missing())?;
     let step_ms = parameters.duration_ms(STEP)?.ok_or_else(|| STEP.missing())?;
     let (query, limit) = (parameters.query(slot).await?, parameters.limit()?);
-    let reader = SeriesStore::of(host).reader().await?.with_meter(meter);
+    cursor.is_divisible = query.is_per_series();
+    let page = cursor.page();
+    let reader = SeriesStore::of(host).reader().await?.with_meter(meter).with_page(&page);
     let WithWarnings { value, warnings, .. } =
         query.range_with_warnings(&reader, start_ms, end_ms, step_ms).await?;
-    matrix_response((value, warnings), limit, slot, meter).await
+    let frame = cursor.advance(value.len(), limit, page.end(), warnings);
+    matrix_response(value, frame, slot, meter).await
 }
 
 /// Exemplars are not stored, so a valid request finds none.
@@ -55,5 +69,5 @@ pub(super) async fn exemplar_query(
 ) -> Result<Response, ApiError> {
     parameters.optional_range_ms()?;
     parameters.query(slot).await?;
-    success(meter, &json!([]), false)
+    success(meter, &json!([]))
 }

@@ -3,6 +3,7 @@
 //! A response takes its memory out of its request's meter, and keeps it until the connection has sent the last byte.
 
 use super::error::ApiError;
+use super::paging::PageFrame;
 use axum::Extension;
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
@@ -15,7 +16,8 @@ use service_metrics_definitions::BlockingWorkPermit;
 use service_promql::{Matrix, QueryResult, write_samples_json};
 use service_segments::run_blocking;
 use service_series::{Labels, MemoryMeter, Sample};
-use std::collections::VecDeque;
+use std::borrow::Borrow;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 
@@ -25,8 +27,6 @@ const PIECE_BYTES: usize = 256 << 10;
 
 /// A connection takes the next piece only when little of the previous one is left.
 const BUFFERED_BYTES: usize = 4 * PIECE_BYTES;
-
-const TRUNCATED: &str = "results truncated due to limit";
 
 const ENVELOPE_BYTES_MAX: usize = 128;
 const ENVELOPE_START: &[u8] = br#"{"status":"success","data":"#;
@@ -38,6 +38,13 @@ pub(super) struct LabelsJson(pub(super) Labels);
 impl Serialize for LabelsJson {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_map(self.0.iter())
+    }
+}
+
+/// The key by which series are sorted.
+impl AsRef<str> for LabelsJson {
+    fn as_ref(&self) -> &str {
+        self.0.borrow()
     }
 }
 
@@ -84,16 +91,34 @@ impl AsRef<[u8]> for ResponseChunk {
     }
 }
 
-pub(super) fn success(
-    meter: &MemoryMeter,
-    data: &impl Serialize,
-    is_truncated: bool,
-) -> Result<Response, ApiError> {
-    let bytes = json_bytes(data) + ENVELOPE_BYTES_MAX;
-    let (reservation, mut out) = (ResponseMemoryPermit::new(meter, bytes)?, Vec::with_capacity(bytes));
-    out.extend_from_slice(ENVELOPE_START);
+/// For a few bytes of `data`.
+pub(super) fn success(meter: &MemoryMeter, data: &impl Serialize) -> Result<Response, ApiError> {
+    let mut out = ENVELOPE_START.to_vec();
     write_json(&mut out, data);
-    end_envelope(&mut out, &Vec::from_iter(is_truncated.then(|| TRUNCATED.to_owned())));
+    end_envelope(&mut out, &[]);
+    whole_response(meter, out)
+}
+
+/// A page of a list.
+pub(super) fn list_response(
+    meter: &MemoryMeter,
+    items: &BTreeSet<impl Serialize + Ord>,
+    frame: &PageFrame,
+) -> Result<Response, ApiError> {
+    let bytes = json_bytes(items) + ENVELOPE_BYTES_MAX;
+    let (reservation, mut out) = (ResponseMemoryPermit::new(meter, bytes)?, Vec::with_capacity(bytes));
+    if frame.is_first {
+        out.extend_from_slice(ENVELOPE_START);
+        out.push(b'[');
+    }
+    for (index, item) in items.iter().take(frame.items).enumerate() {
+        out.extend((index > 0 || frame.starts_with_comma).then_some(b','));
+        write_json(&mut out, item);
+    }
+    if let Some(warnings) = &frame.final_warnings {
+        out.push(b']');
+        end_envelope(&mut out, warnings);
+    }
     Ok(json_response(reservation.attach_to(out).into()))
 }
 
@@ -103,47 +128,46 @@ pub(super) fn json_bytes(value: &impl Serialize) -> usize {
     counter.0
 }
 
-/// The result of an instant query at `time_ms`, with at most `limit` series, and its warnings.
+/// A page of the result of an instant query at `time_ms`.
 pub(super) async fn instant_response(
-    (result, warnings): (QueryResult, Vec<String>),
+    result: QueryResult,
+    frame: PageFrame,
     time_ms: i64,
-    limit: usize,
     slot: &BlockingWorkPermit,
     meter: &MemoryMeter,
 ) -> Result<Response, ApiError> {
     let out = match result {
-        QueryResult::Matrix(matrix) => return matrix_response((matrix, warnings), limit, slot, meter).await,
+        QueryResult::Matrix(matrix) => return matrix_response(matrix, frame, slot, meter).await,
         QueryResult::Vector(vector) => {
             let series =
                 vector.into_iter().map(move |(labels, value)| (labels, vec![Sample { time_ms, value }]));
             let meter = meter.clone();
-            let respond =
-                move || SeriesWriter::new(series.collect(), warnings, limit, &VECTOR).respond(&meter);
+            let respond = move || SeriesWriter::new(series.collect(), frame, &VECTOR).respond(&meter);
             return slot.run_blocking(respond).await?;
         }
         QueryResult::Scalar(value) => {
             let mut out = start_result("scalar");
             write_samples_json(&mut out, &[Sample { time_ms, value }]);
-            end_result(out, &warnings)
+            end_result(out, &frame.final_warnings.unwrap_or_default())
         }
         QueryResult::String(text) => {
             let mut out = start_result("string");
             write_json(&mut out, &(time_ms as f64 / 1000.0, text));
-            end_result(out, &warnings)
+            end_result(out, &frame.final_warnings.unwrap_or_default())
         }
     };
     whole_response(meter, out)
 }
 
-/// The first `limit` series of `matrix`.
+/// A page of a matrix.
 pub(super) async fn matrix_response(
-    (matrix, warnings): (Matrix, Vec<String>),
-    limit: usize,
+    matrix: Matrix,
+    frame: PageFrame,
     slot: &BlockingWorkPermit,
     meter: &MemoryMeter,
 ) -> Result<Response, ApiError> {
     let meter = meter.clone();
-    slot.run_blocking(move || SeriesWriter::new(matrix, warnings, limit, &MATRIX).respond(&meter)).await?
+    slot.run_blocking(move || SeriesWriter::new(matrix, frame, &MATRIX).respond(&meter)).await?
 }
 
 fn whole_response(meter: &MemoryMeter, json: Vec<u8>) -> Result<Response, ApiError> {
@@ -168,21 +192,15 @@ struct SeriesWriter {
     series: VecDeque<(Labels, Vec<Sample>)>,
     /// How many samples of the first series are written.
     written: usize,
-    is_started: bool,
-    warnings: Vec<String>,
+    /// What comes before the series is cleared once it is written.
+    frame: PageFrame,
 }
 
 impl SeriesWriter {
-    fn new(
-        mut matrix: Matrix,
-        mut warnings: Vec<String>,
-        limit: usize,
-        layout: &'static ResultLayout,
-    ) -> Self {
-        warnings.extend((matrix.len() > limit).then(|| TRUNCATED.to_owned()));
-        matrix.truncate(limit);
+    fn new(mut matrix: Matrix, frame: PageFrame, layout: &'static ResultLayout) -> Self {
+        matrix.truncate(frame.items);
         matrix.shrink_to_fit();
-        Self { layout, series: matrix.into(), written: 0, is_started: false, warnings }
+        Self { layout, series: matrix.into(), written: 0, frame }
     }
 
     /// A result of one piece is sent whole.
@@ -210,13 +228,14 @@ impl SeriesWriter {
         self.series.iter().map(bytes_of).sum()
     }
 
-    /// The piece that leaves no series ends the response.
+    /// The piece that leaves no series ends the page.
     fn next_piece(&mut self) -> Vec<u8> {
         let (mut out, mut room) = (Vec::new(), PIECE_SAMPLES);
-        if !std::mem::replace(&mut self.is_started, true) {
+        if std::mem::take(&mut self.frame.is_first) {
             out = start_result(self.layout.result_type);
             out.push(b'[');
         }
+        out.extend(std::mem::take(&mut self.frame.starts_with_comma).then_some(b','));
         while let Some((labels, samples)) = self.series.front() {
             if room == 0 || out.len() >= PIECE_BYTES {
                 return out;
@@ -237,8 +256,9 @@ impl SeriesWriter {
                 out.extend((!self.series.is_empty()).then_some(b','));
             }
         }
+        let Some(warnings) = &self.frame.final_warnings else { return out };
         out.push(b']');
-        end_result(out, &self.warnings)
+        end_result(out, warnings)
     }
 }
 
@@ -278,6 +298,7 @@ fn json_response(body: Body) -> Response {
 #[cfg(test)]
 mod tests {
     use super::super::error::ErrorType;
+    use super::super::paging::PageCursor;
     use super::*;
     use serde_json::{Value, json};
     use service_host::{MemoryClass, RequestMemory};
@@ -285,6 +306,10 @@ mod tests {
 
     fn meter() -> MemoryMeter {
         MemoryMeter::new(&RequestMemory::with_capacity(800 << 20).account("test", MemoryClass::Read))
+    }
+
+    fn only_page(items: usize) -> PageFrame {
+        PageCursor::default().advance(items, usize::MAX, None, Vec::new())
     }
 
     async fn slot() -> BlockingWorkPermit {
@@ -310,7 +335,7 @@ mod tests {
                 lengths.iter().map(|length| json!({"metric": {"a\"": "\n"}, "values": values(*length)}));
             let data = json!({"resultType": "matrix", "result": series.collect::<Value>()});
             let is_right =
-                body_of(matrix_response((matrix, Vec::new()), usize::MAX, &slot().await, &meter()).await)
+                body_of(matrix_response(matrix, only_page(lengths.len()), &slot().await, &meter()).await)
                     .await
                     == json!({"status": "success", "data": data});
             assert!(is_right, "{lengths:?}");
@@ -322,9 +347,9 @@ mod tests {
         let vector = ["1", "2"].map(|id| (Labels::from_pairs([("id", id)]), 7.0)).to_vec();
         let body = body_of(
             instant_response(
-                (QueryResult::Vector(vector), vec!["a \"guess\"".into()]),
+                QueryResult::Vector(vector),
+                PageCursor::default().advance(2, 1, None, vec!["a \"guess\"".into()]),
                 1500,
-                1,
                 &slot().await,
                 &meter(),
             )
@@ -335,6 +360,22 @@ mod tests {
         assert_eq!(body["warnings"], json!(["a \"guess\"", "results truncated due to limit"]));
     }
 
+    /// Pages form one document, also if some are empty. The limit and the warnings span them.
+    #[tokio::test]
+    async fn pages_join_to_one_result() {
+        let (mut cursor, mut json) = (PageCursor::default(), Vec::<u8>::new());
+        for found in [0, 2, 0, 1, 2] {
+            let matrix = vec![(Labels::default(), vec![Sample { time_ms: 0, value: 1.0 }]); found];
+            let frame = cursor.advance(found, 4, Some("key".into()), vec!["a guess".into()]);
+            let page = matrix_response(matrix, frame, &slot().await, &meter()).await.unwrap();
+            json.extend_from_slice(&axum::body::to_bytes(page.into_body(), usize::MAX).await.unwrap());
+        }
+        let body: Value = serde_json::from_slice(&json).unwrap();
+        assert_eq!(body["data"]["result"].as_array().unwrap().len(), 4);
+        assert_eq!(body["warnings"], json!(["a guess", "results truncated due to limit"]));
+        assert!(cursor.after.is_none());
+    }
+
     /// Three unread results of 180 MB fit, a fourth does not, and a piece in a connection's buffer still counts.
     #[tokio::test]
     async fn unsent_labels_are_bounded() {
@@ -342,9 +383,9 @@ mod tests {
         let meter = meter();
         let vector = |count| {
             instant_response(
-                (QueryResult::Vector(vec![(labels.clone(), 1.0); count]), Vec::new()),
+                QueryResult::Vector(vec![(labels.clone(), 1.0); count]),
+                only_page(count),
                 0,
-                usize::MAX,
                 &slot,
                 &meter,
             )
@@ -353,7 +394,7 @@ mod tests {
         let matrix = vec![(labels.clone(), vec![Sample { time_ms: 0, value: 1.0 }]); 3000];
         let _unread = [
             vector(3000).await.unwrap(),
-            matrix_response((matrix, Vec::new()), usize::MAX, &slot, &meter).await.unwrap(),
+            matrix_response(matrix, only_page(3000), &slot, &meter).await.unwrap(),
         ];
         let piece = vector(3000).await.unwrap().into_body().into_data_stream().next().await;
         assert!(matches!(vector(3000).await, Err(ApiError { kind: ErrorType::Unavailable, .. })));

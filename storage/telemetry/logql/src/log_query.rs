@@ -5,11 +5,11 @@ use crate::pipeline::Pipeline;
 use crate::selector::StreamCache;
 use proto::Error;
 use service_lines::{
-    Direction, Line, LineCursor, LineGroup, LinePage, LinePosition, LineSelection, LineStore,
+    Direction, Line, LineCursor, LineGroup, LinePage, LinePosition, LineSelection, LineStore, TimeCursor,
 };
 use service_promql::QueryError;
 use service_segments::run_blocking;
-use service_series::{Labels, MemoryCharge, MemoryMeter};
+use service_series::{Labels, MemoryCharge, MemoryMeter, PageSize};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -38,12 +38,15 @@ pub struct EntryRange {
     pub interval_ns: u64,
     /// Leaves out the lines that arrived after this; by default none.
     pub end: Option<LinePosition>,
+    /// Where the previous page ended, and the time of its last entry.
+    cursor: Option<TimeCursor>,
+    last_ns: Option<i64>,
 }
 
 impl EntryRange {
     /// The first `limit` entries of a time range, in a direction.
     pub fn new(time_ns: Range<i64>, direction: Direction, limit: usize) -> Self {
-        Self { time_ns, direction, limit, interval_ns: 0, end: None }
+        Self { time_ns, direction, limit, interval_ns: 0, end: None, cursor: None, last_ns: None }
     }
 }
 
@@ -70,18 +73,54 @@ impl LogQuery {
         meter: &MemoryMeter,
         range: &EntryRange,
     ) -> Result<EntryStreams, QueryError> {
+        Ok(self.read_entries(store, meter, range, (usize::MAX, usize::MAX)).await?.0)
+    }
+
+    /// The first of the [`entries`](Self::entries), and the range of the others. Only the last page can be empty.
+    ///
+    /// # Errors
+    /// As for `entries`.
+    #[doc(hidden)]
+    pub async fn entry_page(
+        &self,
+        store: &LineStore,
+        meter: &MemoryMeter,
+        range: &EntryRange,
+        size: PageSize,
+    ) -> Result<(EntryStreams, Option<EntryRange>), QueryError> {
+        self.read_entries(store, meter, range, (size.items_max(), PageSize::target_bytes(meter))).await
+    }
+
+    async fn read_entries(
+        &self,
+        store: &LineStore,
+        meter: &MemoryMeter,
+        range: &EntryRange,
+        (entries_max, bytes_max): (usize, usize),
+    ) -> Result<(EntryStreams, Option<EntryRange>), QueryError> {
         let _query = meter.charge(self.memory_bytes)?;
         let (selection, mut found, mut cursor) =
-            (self.selection(range.time_ns.clone()), EntryStreams::new(meter), None);
+            (self.selection(range.time_ns.clone()), EntryStreams::new(meter), range.cursor);
+        found.last_ns = range.last_ns;
         while found.len < range.limit {
+            if found.len >= entries_max || found.memory.bytes() >= bytes_max {
+                let rest = EntryRange {
+                    limit: range.limit - found.len,
+                    cursor,
+                    last_ns: found.last_ns,
+                    ..range.clone()
+                };
+                return Ok((found, Some(rest)));
+            }
             let lines_max = if range.interval_ns == 0 { range.limit - found.len } else { usize::MAX };
+            let lines_max = lines_max.min(entries_max - found.len);
             let page = store.select(&selection, (cursor, range.end), range.direction, lines_max).await?;
             let (pipeline, limits) = (self.pipeline.clone(), (range.limit, range.interval_ns));
             found = run_blocking(move || found.add(&pipeline, &page.lines, limits).map(|()| found)).await??;
             let Some(LineCursor::Time(next)) = page.cursor else { break };
             cursor = Some(next);
         }
-        Ok(found)
+        Ok((found, None))
     }
 
     /// The entries of at most `lines_max` lines that arrived after `cursor`, whatever their times, and where to continue. It waits

@@ -10,6 +10,7 @@ use crate::functions::ValueType;
 use crate::grid::{StepGrid, TIME_MS_MAX};
 use crate::parser::{ParsedQuery, parse};
 use crate::source::SeriesSource;
+use crate::streaming::per_series_selector;
 use service_segments::run_blocking;
 use service_series::{BudgetHolder, Labels, Matcher, MemoryMeter, Series, SeriesReader};
 use std::sync::Arc;
@@ -97,6 +98,12 @@ impl Query {
     /// Whether a step's value may depend on the start, the end or the step of the range, so that the range cannot be evaluated in parts.
     pub fn depends_on_range(&self) -> bool {
         self.parametric_text.is_some() || self.expression.is_anchored_to_range()
+    }
+
+    /// Whether each series of the result depends on one stored series, so that the query can be evaluated page by page.
+    #[doc(hidden)]
+    pub fn is_per_series(&self) -> bool {
+        per_series_selector(&self.expression).is_some()
     }
 
     /// The matchers, if the query is a selector without range, `offset` or `@`.

@@ -1,4 +1,4 @@
-//! Decides which aggregations run while their series are read.
+//! Decides which aggregations run while their series are read, and which queries can be answered in pages.
 //!
 //! In `sum by (mode) (rate(x[5m]) * 100)`, each series' row depends on no other series. So the operand is evaluated for one batch at a
 //! time and added to the sums, and the query's memory follows its groups, not its series.
@@ -10,7 +10,11 @@ use service_series::{MatchOp, NAME_LABEL};
 
 /// The only selector of an aggregation that is streamed.
 pub(crate) fn streamed_selector(aggregation: &Aggregation) -> Option<&Selector> {
-    let operand = aggregation.arguments.last().filter(|_| is_running(aggregation.operator))?;
+    per_series_selector(aggregation.arguments.last().filter(|_| is_running(aggregation.operator))?)
+}
+
+/// The only selector of an operand that gives the same series, in the same order, if it is evaluated batch by batch.
+pub(crate) fn per_series_selector(operand: &Expression) -> Option<&Selector> {
     let selector = only_selector(operand)?;
     // Series of several metrics may get the same labels when their names are dropped, which is an error, in any two batches.
     let has_one_name =

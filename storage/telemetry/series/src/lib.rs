@@ -47,6 +47,7 @@ mod matcher;
 mod merge;
 mod meter;
 mod number_column;
+mod paging;
 mod pattern;
 mod read_windows;
 mod reader;
@@ -61,6 +62,8 @@ pub use detailed_series::{DetailedSeries, in_time_order};
 pub use labels::{Labels, NAME_LABEL};
 pub use matcher::{MatchOp, Matcher};
 pub use meter::{MemoryCharge, MemoryMeter};
+#[doc(hidden)]
+pub use paging::{PageSize, SeriesPage};
 pub use pattern::{compile_pattern, compile_search_pattern};
 pub use read_windows::{ReadWindows, WindowUse};
 pub use reader::scan::{ReducedSeries, SeriesScan};

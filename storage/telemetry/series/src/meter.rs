@@ -30,6 +30,9 @@ struct MeterState {
     /// At most the reservation's.
     used_bytes: usize,
     bytes_max: usize,
+    /// The most that the work has asked for at once, and whether a charge has failed.
+    peak_bytes: usize,
+    has_failed: bool,
     /// What the work needed when the node had no more.
     refused_bytes: Option<usize>,
     /// What growth must leave free. `None` if the work will not start again, so that a failure to grow is a refusal.
@@ -52,6 +55,8 @@ impl MemoryMeter {
             reservation,
             used_bytes: 0,
             bytes_max,
+            peak_bytes: 0,
+            has_failed: false,
             refused_bytes: None,
             spare_bytes,
         })))
@@ -106,6 +111,14 @@ impl MemoryMeter {
         self.0.lock().bytes_max
     }
 
+    pub(crate) fn peak_bytes(&self) -> usize {
+        self.0.lock().peak_bytes
+    }
+
+    pub(crate) fn has_failed(&self) -> bool {
+        self.0.lock().has_failed
+    }
+
     /// A charge of no bytes.
     pub fn empty(&self) -> MemoryCharge {
         MemoryCharge::new(self.clone())
@@ -131,6 +144,15 @@ impl MemoryMeter {
 
 impl MeterState {
     fn cover(&mut self, total: usize) -> Result<(), Error> {
+        if total > self.bytes_max {
+            let remedy = if self.bytes_max < BYTES_MAX { ", or raise memory_bytes_max" } else { "" };
+            let why = format!(
+                "the request needs more than the {} MiB of memory that this node gives to one (the working set limit): \
+                 use fewer series or samples{remedy}",
+                self.bytes_max >> 20
+            );
+            return Err(Error::new(Code::BatchTooLarge, why));
+        }
         let held = self.reservation.units();
         let Some(spare_bytes) = self.spare_bytes.filter(|_| total > held) else {
             return Ok(self.reservation.try_cover(total, STEP_BYTES)?);
@@ -154,14 +176,8 @@ impl Meter for MemoryMeter {
     fn add_used(&self, bytes: usize) -> Result<(), Error> {
         let mut state = self.0.lock();
         let total = state.used_bytes.saturating_add(bytes);
-        if total > state.bytes_max {
-            let why = format!(
-                "the request needs more than the {} MiB of memory that this node gives to one: use fewer series or samples",
-                state.bytes_max >> 20
-            );
-            return Err(Error::new(Code::BatchTooLarge, why));
-        }
-        state.cover(total)?;
+        state.peak_bytes = state.peak_bytes.max(total);
+        state.cover(total).inspect_err(|_| state.has_failed = true)?;
         state.used_bytes = total;
         Ok(())
     }

@@ -12,6 +12,7 @@ use crate::block::{Block, GroupIndex, GroupLocation, decode_directory, groups_wi
 use crate::head::{UnsealedRow, UnsealedSeries, head_bytes_max};
 use crate::matcher::{Matcher, all_match, key_prefix};
 use crate::meter::{MemoryCharge, MemoryMeter};
+use crate::paging::SeriesPage;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use parking_lot::{Mutex, RwLock};
@@ -128,6 +129,7 @@ pub struct SeriesReader {
     /// The first of `entries`, or all and newer ones too. Only the cache keeps it alive, so slow queries hold no outdated heads.
     head: Weak<RwLock<UnsealedSeries>>,
     meter: MemoryMeter,
+    page: SeriesPage,
 }
 
 /// A group whose index has been read.
@@ -164,6 +166,7 @@ impl SeriesReader {
                 overflow: snapshot.overflow.into(),
                 head: Arc::downgrade(&head),
                 meter,
+                page: SeriesPage::default(),
             })
         };
         run_blocking(open).await?
@@ -173,6 +176,13 @@ impl SeriesReader {
     #[must_use]
     pub fn with_meter(self, meter: &MemoryMeter) -> Self {
         Self { meter: meter.clone(), ..self }
+    }
+
+    /// Sees only the series, or labels, of `page`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_page(self, page: &SeriesPage) -> Self {
+        Self { page: page.clone(), ..self }
     }
 
     /// The meter that selections are charged to. A caller that keeps a result while it does more work charges that result itself.

@@ -4,6 +4,7 @@ use super::SeriesReader;
 use crate::labels::Labels;
 use crate::matcher::{Matcher, all_match, search_bytes};
 use crate::meter::MemoryCharge;
+use crate::paging::SeriesPage;
 use futures_util::TryStreamExt;
 use proto::Error;
 use service_segments::run_blocking;
@@ -19,12 +20,13 @@ const RESULT_BYTES: usize = 96;
 struct BoundedSortedSet<T> {
     results: BTreeSet<T>,
     limit: usize,
+    page: SeriesPage,
     charge: MemoryCharge,
 }
 
 impl<T: Borrow<str> + Ord> BoundedSortedSet<T> {
     fn insert(&mut self, text: &str, to_result: impl FnOnce() -> T) -> Result<(), Error> {
-        if !self.results.contains(text) {
+        if !self.page.skips(text) && !self.results.contains(text) {
             self.charge.add(text.len() + RESULT_BYTES)?;
             self.results.insert(to_result());
         }
@@ -93,6 +95,7 @@ impl SeriesReader {
         let mut found = BoundedSortedSet {
             results: BTreeSet::new(),
             limit,
+            page: self.page.clone(),
             charge: self.meter.charge(search_bytes(matchers))?,
         };
         let matchers: Arc<[Matcher]> = matchers.into();

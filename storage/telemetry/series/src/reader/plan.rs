@@ -6,6 +6,7 @@ use crate::head::UnsealedRow;
 use crate::labels::Labels;
 use crate::matcher::{Matcher, all_match, key_prefix, search_bytes};
 use crate::meter::MemoryCharge;
+use crate::paging::SeriesPage;
 use crate::read_windows::{ReadWindows, WindowUse};
 use crate::sample::{DAY_MS, HOUR_MS, Sample};
 use futures_util::TryStreamExt;
@@ -28,6 +29,7 @@ pub(super) struct SelectionPlan {
     pub(super) groups: Vec<PlannedGroup>,
     pub(super) series: BTreeMap<Labels, PlannedSeries>,
     pub(super) charge: MemoryCharge,
+    page: SeriesPage,
 }
 
 #[derive(Clone)]
@@ -70,6 +72,7 @@ impl SelectionPlan {
             groups: Vec::new(),
             series: BTreeMap::new(),
             charge,
+            page: reader.page.clone(),
         };
         let minutes_max = reader.meter.bytes_max() / MINUTE_BYTES;
         plan.selection.allows_hours |=
@@ -88,9 +91,18 @@ impl SelectionPlan {
         }
         let (reader, matchers) = (reader.clone(), std::mem::take(&mut plan.selection.matchers));
         run_blocking(move || {
-            reader.visit_unsealed(&matchers, &times, |series| plan.add_unsealed(series)).map(|()| plan)
+            reader.visit_unsealed(&matchers, &times, |series| plan.add_unsealed(series))?;
+            if let Some(last) = plan.last_of_full_page() {
+                plan.page.set_end(last.key());
+            }
+            Ok(plan)
         })
         .await?
+    }
+
+    /// It only ever decreases, so a series that has left the page does not return with a part of its data.
+    fn last_of_full_page(&self) -> Option<&Labels> {
+        if self.series.len() < self.page.size.items_max() { None } else { self.series.keys().next_back() }
     }
 
     fn add_group(
@@ -154,10 +166,19 @@ impl SelectionPlan {
         labels: &Labels,
         extend: impl FnOnce(&mut PlannedSeries),
     ) -> Result<(), Error> {
+        if self.page.skips(labels.key()) || self.last_of_full_page().is_some_and(|last| labels > last) {
+            return Ok(());
+        }
         let series = self.series.entry(labels.clone()).or_default();
         let bytes_before = series.memory_bytes(labels);
         extend(series);
-        self.charge.add(series.memory_bytes(labels) - bytes_before)
+        self.charge.add(series.memory_bytes(labels) - bytes_before)?;
+        if self.series.len() > self.page.size.items_max()
+            && let Some((labels, surplus)) = self.series.pop_last()
+        {
+            self.charge.shrink(surplus.memory_bytes(&labels));
+        }
+        Ok(())
     }
 }
 
