@@ -5,7 +5,7 @@
 
 use proto::{Code, Error};
 use service_host::{Failure, Host, LogLine, LogTail, sleep_aligned};
-use service_lines::{LineBatch, LineStore, NewLine, Severity};
+use service_lines::{LineBatch, LineStore, NewLine, OverflowLane, Severity};
 use std::time::Duration;
 use tracing::Level;
 
@@ -75,7 +75,7 @@ async fn record_new_lines(
         too_long += u64::from(pushed.is_err());
     }
     if !batch.is_empty() {
-        store.append(sender, batch).await?;
+        store.append(sender, batch.with_overflow(OverflowLane::Nodes)).await?;
     }
     store.senders().count_dropped(sender, "too_long", too_long);
     store.senders().count_dropped(sender, "queue_full", unrecorded.lost);

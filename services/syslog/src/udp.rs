@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use proto::FailureOutcome;
 use service_host::{RequestMemory, sleep_aligned};
-use service_lines::LineBatch;
+use service_lines::{LineBatch, OverflowLane};
 use service_segments::{kernel_udp_drops, run_blocking};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -105,7 +105,7 @@ impl DatagramQueue {
                 continue;
             }
             // The store has retried for seconds when an append fails, and newer lines need the room.
-            let append = sink.append(&sender, batch);
+            let append = sink.append(&sender, batch.with_overflow(OverflowLane::Collected));
             appends.push(async move {
                 if let Err(error) = append.await {
                     let reason =

@@ -1,6 +1,6 @@
 //! LogQL against the store, before and after a seal.
 
-use super::{LineNodes, lose_segments};
+use super::{LineNodes, batch_of, lose_segments};
 use futures_util::future::join_all;
 use service_host::{BudgetHolder, MemoryClass, RequestMemory};
 use service_lines::{Direction, LineQuery, LineStore, NewLine, Severity};
@@ -231,4 +231,30 @@ async fn queueing_uses_up_no_query_time() {
     };
     let (_, answer) = tokio::join!(join_all((0..20).map(|_| search())), request);
     assert!(matches!(answer, Some(Ok(_))));
+}
+
+/// Rules count a refused line once, however often and wherever it is resent, and also once it is stored. Searches do not find it.
+#[tokio::test(start_paused = true)]
+async fn rules_count_refused_lines_once() {
+    let nodes = LineNodes::new(1);
+    let count = async || {
+        let (store, time_ms) =
+            (nodes.store(3).with_refused_lines(), nodes.now_ns().await / 1_000_000 + 1_000);
+        let query = MetricQuery::parse("sum(count_over_time({}[5m]))").unwrap();
+        let result = query.instant(&store, &meter(), time_ms).await.unwrap();
+        let QueryResult::Vector(vector) = result else { panic!("{result:?}") };
+        vector[0].1 as u64
+    };
+    nodes.append(1, "shop", &["a"]).await;
+    nodes.cluster.refuse_journals(true);
+    for node in [1, 1, 2, 1, 2] {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        nodes.store(node).append("test", batch_of("shop", &["a", "b", "b"])).await.unwrap_err();
+        assert_eq!(count().await, 4);
+    }
+    assert_eq!(nodes.snapshot().await.overflow.len(), 2, "a node keeps a resent payload once");
+    assert_eq!(nodes.texts(3).await, ["a"]);
+    nodes.cluster.refuse_journals(false);
+    nodes.append(1, "shop", &["a", "b", "b", "b"]).await;
+    assert_eq!(count().await, 5);
 }

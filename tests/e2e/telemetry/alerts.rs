@@ -131,7 +131,7 @@ async fn alerts_fire_on_full_disks() {
     test_support::eventually_within(Duration::from_secs(180), "the alert resolves", resolved).await;
 }
 
-/// With its memory full, a node refuses a push, and yet the alert on its sample begins and is delivered.
+/// With its memory full, a node refuses pushes, and yet the alerts on a sample and on a log line begin and are delivered.
 #[tokio::test(flavor = "multi_thread")]
 async fn refused_pushes_raise_alerts_with_full_memory() {
     let mut cluster = AlertCluster::with_receiver(SecuredCluster::start(one_node()).await).await;
@@ -139,12 +139,19 @@ async fn refused_pushes_raise_alerts_with_full_memory() {
     let rule = format!("load --max 4 --interval 1s --topic pages --webhook {}/secret", cluster.receiver_url);
     cluster.command(&format!("alert add busy {rule}"), 0).await;
     cluster.import("load 1").await;
+    let query = r#"sum(count_over_time({program="shop"}[5m]))"#;
+    let rule = json!({"language": "logql", "query": query, "max": 0, "interval": "1s", "topic": "errors"});
+    cluster.send("PUT /v1/metrics/rules/errors", &rule.to_string()).await;
 
     let node = cluster.nodes.cluster.node(1);
     node.kill().await;
     node.set("memory_bytes_max=4194304");
     node.start();
-    for (line, body) in [("PUT /v1/kv/new", "data"), ("POST /v1/metrics/import", "load{host=\"a\"} 7\n")] {
+    for (line, body) in [
+        ("PUT /v1/kv/new", "data"),
+        ("POST /v1/metrics/import", "load{host=\"a\"} 7\n"),
+        ("POST /v1/logs?program=shop", "failed"),
+    ] {
         until_some("the node refuses new data", async || {
             (cluster.nodes.api(1).try_send(line, body).await?.status == 507).then_some(())
         })
@@ -152,6 +159,7 @@ async fn refused_pushes_raise_alerts_with_full_memory() {
     }
     until("the webhook is called", async || !cluster.receiver.accepted.lock().unwrap().is_empty()).await;
     cluster.until_topic_has("pages", &["firing a"]).await;
+    cluster.until_topic_has("errors", &["firing "]).await;
 }
 
 async fn bad_rules_are_refused(cluster: &AlertCluster) {

@@ -104,7 +104,9 @@ impl RuleQuery {
                 CompiledQuery::Metrics(query) => {
                     query.instant(&reader.clone().with_meter(&meter), time_ms).await
                 }
-                CompiledQuery::Logs(query) => query.instant(&LineStore::of(host), &meter, time_ms).await,
+                CompiledQuery::Logs(query) => {
+                    query.instant(&LineStore::of(host).with_refused_lines(), &meter, time_ms).await
+                }
             };
             result.map(|result| (result, meter))
         };

@@ -4,6 +4,7 @@ use crate::clock::SENT_NS_MIN;
 use crate::line::{LINE_BYTES_MAX, NewLine};
 use crate::payload::{LineFields, PayloadWriter, SourceUsage};
 use bytes::Bytes;
+use service_segments::OverflowLane;
 use std::{fmt, mem};
 
 /// A longer name of a host or program is cut.
@@ -46,12 +47,20 @@ pub struct LineBatch {
     earlier_memory_bytes: usize,
     current: PayloadWriter,
     lines: usize,
+    pub(crate) overflow_lane: Option<OverflowLane>,
 }
 
 impl LineBatch {
     /// An empty batch.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Where rules find its lines if the cluster has no room for them; by default with those of other senders that resend.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_overflow(self, lane: OverflowLane) -> Self {
+        Self { overflow_lane: Some(lane), ..self }
     }
 
     /// Adds a line.

@@ -58,6 +58,7 @@ mod position;
 mod query;
 mod rate_limit;
 mod reader;
+mod refused;
 mod scan;
 mod search_text;
 mod selection;
@@ -84,6 +85,8 @@ pub use query::{Direction, Histogram, LinePage, LineQuery, LineSources, LineUsag
 pub use rate_limit::RateLimited;
 pub use search_text::{SearchLiteral, search_advice, search_for_argument, wanted_literals};
 pub use selection::{LineConsumer, LineGroup, LineSelection, LineView};
+#[doc(hidden)]
+pub use service_segments::OverflowLane;
 pub use severity::Severity;
 pub use store::{LineStore, STORE_NAME};
 pub use term::unicode_spellings;

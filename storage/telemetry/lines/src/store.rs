@@ -22,7 +22,7 @@ use futures_util::TryFutureExt;
 use parking_lot::Mutex;
 use proto::{Error, NodeId};
 use service_host::{BudgetHolder, Host, MemoryAccount, MemoryClass, SharedReads, SizedRead};
-use service_segments::{SegmentData, SegmentStore, SenderCounters, Snapshot};
+use service_segments::{OverflowLane, SegmentData, SegmentStore, SenderCounters, Snapshot};
 use std::convert::Infallible;
 use std::fmt;
 use std::future::ready;
@@ -54,6 +54,7 @@ pub struct LineStore {
     shared: Arc<SharedState>,
     /// What the time ranges of queries mean.
     clock: LineClock,
+    shows_refused_lines: bool,
 }
 
 struct SharedState {
@@ -97,7 +98,7 @@ impl LineStore {
             senders: SenderCounters::new(STORE_NAME),
             scans: Arc::new(Semaphore::new(SCANS_MAX)),
         };
-        Self { shared: Arc::new(shared), clock: LineClock::Arrival }
+        Self { shared: Arc::new(shared), clock: LineClock::Arrival, shows_refused_lines: false }
     }
 
     /// The same store, but the ranges of its queries and its histograms go by [the lines' times](crate::Line::time_ns), not by
@@ -105,6 +106,13 @@ impl LineStore {
     #[must_use]
     pub fn by_time(self) -> Self {
         Self { clock: LineClock::Sender, ..self }
+    }
+
+    /// The same store, but [`consume`](Self::consume) also shows the newest lines that the cluster had no room for.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_refused_lines(self) -> Self {
+        Self { shows_refused_lines: true, ..self }
     }
 
     /// The kind of data `logs`.
@@ -161,8 +169,9 @@ impl LineStore {
         sender: &str,
         batch: LineBatch,
     ) -> impl Future<Output = Result<(), AppendFailure>> + Send + 'static + use<> {
+        let lane = batch.overflow_lane.unwrap_or(OverflowLane::Pushed);
         let (payloads, line_counts): (Vec<_>, Vec<_>) = batch.into_payloads().unzip();
-        let appends = self.segments().append_all(payloads);
+        let appends = self.segments().append_with_overflow(payloads, Some(lane));
         let (store, sender) = (self.clone(), sender.to_owned());
         async move {
             let mut results = Vec::new();

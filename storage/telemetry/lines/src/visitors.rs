@@ -9,9 +9,12 @@ use crate::matcher::LineMatcher;
 use crate::memory::PageLimits;
 use crate::position::LinePosition;
 use crate::query::{Histogram, LineSources, LineUsage};
+use crate::refused::RefusedLines;
 use crate::scan::{CandidateBlock, LineVisitor};
 use crate::selection::{LineConsumer, LineGroup};
 use bytes::Bytes;
+use proto::Error;
+use service_segments::JournalEntry;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -49,12 +52,41 @@ impl LineVisitor for PageCollector {
 pub(crate) struct ConsumerAdapter<C> {
     pub(crate) consumer: C,
     pub(crate) wants_more: bool,
+    refused: RefusedLines,
+}
+
+impl<C: LineConsumer> ConsumerAdapter<C> {
+    pub(crate) fn new(consumer: C) -> Self {
+        Self { consumer, wants_more: true, refused: RefusedLines::default() }
+    }
+
+    /// Shows the matching lines of the overflow buffer. They must come before the stored lines.
+    pub(crate) fn take_refused(
+        &mut self,
+        entries: &[JournalEntry],
+        matcher: &LineMatcher,
+    ) -> Result<(), Error> {
+        for entry in entries.iter().rev().filter(|entry| matcher.may_have_arrived_at(entry.time_ms)) {
+            let mut block = LineBlock::from_entry(entry)?;
+            matcher.retain(&mut block, &mut Vec::new());
+            let block = self.refused.add(&block);
+            self.show(&block);
+        }
+        Ok(())
+    }
+
+    fn show(&mut self, block: &LineBlock) {
+        if self.wants_more && !block.lines.is_empty() {
+            self.wants_more = self.consumer.consume(&LineGroup(block));
+        }
+    }
 }
 
 impl<C: LineConsumer> LineVisitor for ConsumerAdapter<C> {
     fn take_lines(&mut self, block: &LineBlock) -> Option<LinePosition> {
         let last = block.lines.last()?;
-        self.wants_more = self.consumer.consume(&LineGroup(block));
+        let unseen = (!self.refused.is_empty()).then(|| self.refused.remove_from(block));
+        self.show(unseen.as_ref().unwrap_or(block));
         (!self.wants_more).then_some(last.position)
     }
 }

@@ -13,6 +13,7 @@ use client::{Range, Value};
 use proto::{Code, Error, FormatLevel, IntoError};
 use service_recipes::missing_space_as_empty;
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hasher};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -37,11 +38,14 @@ const REFUSAL_INTERVAL_MS: u64 = 5_000;
 const ATTEMPTS_MAX: usize = 16;
 const RETRY_DELAY_MS_MAX: u64 = 200;
 
+/// The payloads that a node remembers, to recognize their resends.
+const RECENT_PAYLOADS_MAX: usize = 4_096;
+
 /// A part of the overflow buffer. Payloads evict only those of their own lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[non_exhaustive]
 pub enum OverflowLane {
-    /// The nodes' own metrics.
+    /// The nodes' own metrics or log.
     Nodes,
     /// What rule groups record.
     Rules,
@@ -64,18 +68,35 @@ pub(crate) struct OverflowIndex {
 #[derive(Default)]
 pub(crate) struct OverflowCache(BTreeMap<u64, JournalEntry>);
 
-/// Records a refusal, and keeps those of its `payloads` that have a lane with room.
+/// When this node has lately offered a payload to the buffer, by its hash.
+#[derive(Default)]
+pub(crate) struct RecentPayloads(BTreeMap<u64, u64>);
+
+/// Records a refusal, and keeps those of its `payloads` that have a lane with room. It skips `recent` ones, since a few senders
+/// that retry would otherwise fill their lane.
 pub(crate) async fn record_refusal(
     access: &StoreContext,
-    payloads: Vec<(OverflowLane, Bytes)>,
+    recent: &mut RecentPayloads,
+    mut payloads: Vec<(OverflowLane, Bytes)>,
 ) -> Result<(), Error> {
     if access.chunks()?.format_level()? < FormatLevel::TELEMETRY_OVERFLOW {
         return Ok(());
     }
     let now_ms = access.now_ms().await?;
+    recent.0.retain(|_, offered_ms| now_ms.abs_diff(*offered_ms) < ENTRY_AGE_MS_MIN);
+    let mut offered = Vec::new();
+    payloads.retain(|(_, payload)| {
+        let mut hasher = DefaultHasher::new();
+        hasher.write(payload);
+        let is_new = !recent.0.contains_key(&hasher.finish());
+        offered.extend(is_new.then_some((hasher.finish(), now_ms)));
+        is_new
+    });
+    offered.truncate(RECENT_PAYLOADS_MAX - recent.0.len());
     let entries = run_blocking(move || encode_entries(payloads, now_ms)).await??;
     for _ in 0..ATTEMPTS_MAX {
         if commit(access, &entries, now_ms).await? {
+            recent.0.extend(offered);
             return Ok(());
         }
         sleep(Duration::from_millis(access.random() % RETRY_DELAY_MS_MAX)).await;

@@ -7,7 +7,7 @@ use crate::access::{StoreContext, decode};
 use crate::blocking::run_blocking;
 use crate::entry::{JournalEntry, PAYLOAD_BYTES_MAX};
 use crate::keys::WriterId;
-use crate::overflow::{OverflowLane, record_refusal};
+use crate::overflow::{OverflowLane, RecentPayloads, record_refusal};
 use crate::segment::SegmentWriter;
 use crate::state::{StoreState, WriterHead};
 use bytes::Bytes;
@@ -119,7 +119,7 @@ impl AppendQueue {
             if shortage.is_some() {
                 let kept =
                     group.iter().filter_map(|queued| Some((queued.lane?, queued.payload.clone()))).collect();
-                if let Err(error) = record_refusal(&self.access, kept).await {
+                if let Err(error) = record_refusal(&self.access, &mut writer.refused, kept).await {
                     tracing::debug!(%error, "cannot write the overflow buffer of the {}", self.access.name);
                 }
             }
@@ -214,6 +214,7 @@ struct JournalWriter {
     unsealed: VecDeque<(WriterId, u64, usize)>,
     unsealed_bytes: usize,
     unsealed_bytes_max: usize,
+    refused: RecentPayloads,
 }
 
 impl JournalWriter {
@@ -225,6 +226,7 @@ impl JournalWriter {
             unsealed: VecDeque::new(),
             unsealed_bytes: 0,
             unsealed_bytes_max,
+            refused: RecentPayloads::default(),
         }
     }
 

@@ -11,6 +11,7 @@ use crate::scan::ScanRequest;
 use crate::selection::{LineConsumer, LineSelection};
 use crate::visitors::ConsumerAdapter;
 use proto::Error;
+use service_segments::run_blocking;
 
 impl LineStore {
     /// As [`search`](Self::search), but the range and the order are those of [the lines' times](crate::Line::time_ns). The pages
@@ -67,9 +68,16 @@ impl LineStore {
     /// Shows each selected line once to `consumer`, the latest arrivals first, until it has enough. This has no limit of work:
     /// drop the future to end it. Other reads get their turn every few seconds.
     pub async fn consume<C: LineConsumer>(&self, selection: &LineSelection, consumer: C) -> Result<C, Error> {
-        let (mut adapter, mut cursor) = (ConsumerAdapter { consumer, wants_more: true }, None);
+        let (mut adapter, mut cursor) = (ConsumerAdapter::new(consumer), None::<LinePosition>);
         loop {
-            let (view, slot) = self.begin_scan(0..=0).await?;
+            let (view, mut slot) = self.begin_scan(0..=0).await?;
+            if self.shows_refused_lines && cursor.is_none() && !view.snapshot.overflow.is_empty() {
+                let (entries, matcher) =
+                    (view.snapshot.overflow.clone(), LineMatcher::of_selection(selection));
+                (slot, adapter) =
+                    run_blocking(move || adapter.take_refused(&entries, &matcher).map(|()| (slot, adapter)))
+                        .await??;
+            }
             let matcher = LineMatcher::of_selection(selection);
             let request = ScanRequest { matcher, cursor, direction: Direction::Backward };
             (_, adapter, cursor) = request.run(&self.shared.reader, &view, slot, adapter).await?;
