@@ -63,6 +63,23 @@ mod tests {
     use super::*;
     use crate::service::LeaderTransferError;
 
+    /// A build of level 4 fails to decode a `Measure` or an empty probe, and so refuses them. It takes neither for another request.
+    #[test]
+    fn level_4_refuses_probes_that_it_does_not_know() {
+        #[derive(Debug, PartialEq, Decode)]
+        enum Level4Request {
+            Probe,
+            Acquire(GroupId),
+            Release(GroupId, u64),
+            ListReachable,
+            ReportCongestion,
+        }
+        let decode = |bytes: &[u8]| proto::decode::<Level4Request>(bytes).ok();
+        let measure = Request::Measure { peers: vec![NodeId(2)], kind: LinkProbeKind::RoundTrip };
+        assert_eq!((decode(&proto::encode(&measure)), decode(&[])), (None, None));
+        assert_eq!(decode(&proto::encode(&Request::ListReachable)), Some(Level4Request::ListReachable));
+    }
+
     /// The messages' encoding matches its golden bytes.
     #[test]
     fn golden_messages() {

@@ -6,6 +6,7 @@ use super::latency::{Bottleneck, EXCESS_MIN, NodeWriteLatency, SLOW_FACTOR, to_m
 use super::message::{LeaderFitnessReport, VoterProbe};
 use common::sort::SortIndirect;
 use proto::NodeId;
+use raftstore::Host;
 use std::time::Duration;
 
 /// A leader probes once a request has waited this long. Single probes must also differ by this much, which covers a retransmission.
@@ -54,17 +55,11 @@ pub(super) struct SendRates {
 }
 
 impl SendRates {
-    /// Whether they amount to a bandwidth probe's 1 MiB there and back within `time`. Clients may use another interface than
+    /// Whether a link whose bandwidth probe takes `transfer_time` carries not much more. Clients may use another interface than
     /// peers, so their traffic explains no stall.
-    pub(super) fn match_probe(self, wait: ClientWait, time: Duration) -> bool {
+    pub(super) fn would_fill(self, wait: ClientWait, transfer_time: Duration) -> bool {
         let rate = self.peers + if wait == ClientWait::Lasting { self.clients } else { 0.0 };
-        rate * time.as_secs_f32() >= (2 << 20) as f32
-    }
-
-    /// Whether the best link of a voter's `bandwidth` probe carries not much more.
-    pub(super) fn would_fill(self, wait: ClientWait, bandwidth: &VoterProbe) -> bool {
-        let best = bandwidth.links_us.iter().map(|(_, us)| u64::from(*us)).min();
-        best.is_some_and(|us| self.match_probe(wait, Duration::from_micros(us * SLOW_FACTOR)))
+        rate * SLOW_FACTOR as f32 >= Host::bandwidth_at_transfer_time(transfer_time)
     }
 }
 
@@ -268,7 +263,7 @@ mod tests {
     /// A leader behind a queue stays if its link carries about as much as the voters' 100 MB/s, unless it cannot be called.
     #[test]
     fn a_saturated_link_does_not_rotate_leaders() {
-        let [bandwidth, _] = voters(1, [0, 0], 20);
+        let transfer_time = Duration::from_millis(20);
         for (wait, peers, clients, leader_ms, moves) in [
             (ClientWait::Stalled, 9e7, 0.0, 900, false),
             (ClientWait::Forwarded(NodeId(4)), 9e7, 0.0, 1, false),
@@ -280,7 +275,7 @@ mod tests {
             let (rates, mut answers) = (SendRates { peers, clients }, voters(1, [leader_ms; 2], 1));
             answers
                 .iter_mut()
-                .for_each(|voter| voter.lacks_bandwidth = rates.would_fill(wait, &bandwidth.probe));
+                .for_each(|voter| voter.lacks_bandwidth = rates.would_fill(wait, transfer_time));
             assert_eq!(
                 verdict(LeaderEvidence { wait, ..LEADER }, &answers).is_some(),
                 moves,

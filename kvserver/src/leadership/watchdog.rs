@@ -6,7 +6,8 @@
 use super::latency::{Bottleneck, EXCESS_MIN};
 use super::message::LinkProbeKind;
 use super::rule::{
-    ClientWait, LeaderEvidence, SendRates, Successor, VoterEvidence, WAIT_MAX, quorum_time, successors,
+    ClientWait, LeaderEvidence, SendRates, Successor, TRANSFER_TIME_MAX, VoterEvidence, WAIT_MAX,
+    quorum_time, successors,
 };
 use super::transfer::{LeaderTransferHandler, eligible_node};
 use common::btree::CollectBTree;
@@ -15,7 +16,7 @@ use common::task::join_all;
 use futures_util::future::join3;
 use proto::{GroupId, NodeId};
 use raftstore::{GroupStatus, RaftRole, sleep_aligned};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -24,7 +25,8 @@ use tokio::time::{Instant, sleep};
 pub(crate) async fn run(leadership: Arc<LeaderTransferHandler>) {
     let (mut waits, timeout) = (RequestWaits::default(), leadership.probe_timeout());
     loop {
-        sleep_aligned(WAIT_MAX).await;
+        waits.allowance = (leadership.usual_round_trip() + EXCESS_MIN).saturating_sub(WAIT_MAX);
+        sleep_aligned(waits.interval()).await;
         let is_waiting = waits.sample_longest(&leadership) >= WAIT_MAX;
         let faster = leadership.lock_policy().faster_peers(Instant::now());
         if !is_waiting && faster.is_empty() {
@@ -41,19 +43,20 @@ pub(crate) async fn run(leadership: Arc<LeaderTransferHandler>) {
         }
         let send_rates = leadership.start_send_meter();
         let probes = async {
-            let is_congested = is_waiting && leadership.are_entries_queued(&groups).await;
+            let is_congested =
+                is_waiting && (waits.is_quorum_distant() || leadership.are_entries_queued(&groups).await);
             let kind = if is_congested { LinkProbeKind::Bandwidth } else { LinkProbeKind::RoundTrip };
-            leadership.probe_voters(&groups, kind).await
+            (kind, leadership.probe_voters(&groups, kind).await)
         };
         // A request has that long to end by itself.
         let grace = sleep(if is_waiting { timeout } else { Duration::ZERO });
-        let (answers, (), ()) = join3(probes, leadership.host.probe_disk(timeout), grace).await;
+        let ((kind, answers), (), ()) = join3(probes, leadership.host.probe_disk(timeout), grace).await;
         let is_stalled = is_waiting && waits.sample_longest(&leadership) >= timeout;
         groups.retain(|status| is_stalled || may_move(status));
         let wait = if is_stalled { ClientWait::Stalled } else { ClientWait::Lasting };
         // The last round may predate a stall.
         let rates = if is_stalled { send_rates() } else { leadership.lock_policy().send_rates };
-        leadership.apply_rule(&groups, wait, rates, answers).await;
+        leadership.apply_rule(&groups, wait, rates, kind, answers).await;
     }
 }
 
@@ -64,24 +67,40 @@ struct PendingEntry {
     since: Instant,
 }
 
-/// At most one entry of each group that this node leads.
 #[derive(Default)]
-struct RequestWaits(BTreeMap<GroupId, PendingEntry>);
+struct RequestWaits {
+    /// For each group that this node leads, the oldest first. None is added once that has waited for [`WAIT_MAX`].
+    entries: BTreeMap<GroupId, VecDeque<PendingEntry>>,
+    /// How much longer than [`WAIT_MAX`] a healthy commit may take. That part is no wait.
+    allowance: Duration,
+}
 
 impl RequestWaits {
+    /// The probe and the election then take most of the 5 s. That leaves no time for a long interval, nor for an echo before the probe.
+    fn is_quorum_distant(&self) -> bool {
+        !self.allowance.is_zero()
+    }
+
+    fn interval(&self) -> Duration {
+        if self.is_quorum_distant() { EXCESS_MIN } else { WAIT_MAX }
+    }
+
     fn sample_longest(&mut self, leadership: &LeaderTransferHandler) -> Duration {
-        let (now, mut previous) = (Instant::now(), std::mem::take(&mut self.0));
+        let (now, mut previous) = (Instant::now(), std::mem::take(&mut self.entries));
         let mut longest = leadership.disk_wait().max(leadership.inbound_wait(now));
         for GroupStatus { group, term, committed_index, last_index: index, .. } in leadership.led_groups(true)
         {
             if committed_index < index {
-                let known = previous
-                    .remove(&group)
-                    .filter(|entry| entry.term == term && committed_index < entry.index);
+                let mut entries = previous.remove(&group).unwrap_or_default();
+                entries.retain(|entry| entry.term == term && committed_index < entry.index);
                 // Two ticks may be a little less than their interval apart.
-                longest =
-                    known.as_ref().map_or(longest, |entry| longest.max(now - entry.since).max(WAIT_MAX));
-                self.0.insert(group, known.unwrap_or(PendingEntry { term, index, since: now }));
+                let age = entries.front().map(|entry| (now - entry.since).max(self.interval()));
+                let wait = age.unwrap_or_default().saturating_sub(self.allowance);
+                if wait < WAIT_MAX {
+                    entries.push_back(PendingEntry { term, index, since: now });
+                }
+                longest = longest.max(wait);
+                self.entries.insert(group, entries);
             }
         }
         longest
@@ -94,7 +113,8 @@ impl LeaderTransferHandler {
         let groups = self.movable_groups();
         let answers = self.probe_voters(&groups, LinkProbeKind::RoundTrip).await;
         let rates = self.lock_policy().send_rates;
-        self.apply_rule(&groups, ClientWait::Forwarded(reporter), rates, answers).await
+        self.apply_rule(&groups, ClientWait::Forwarded(reporter), rates, LinkProbeKind::RoundTrip, answers)
+            .await
     }
 
     /// For how long the regular calls of a quorum are overdue. They take the same way as forwarded requests.
@@ -154,12 +174,13 @@ impl LeaderTransferHandler {
         })
     }
 
-    /// Whether any group has moved.
+    /// Whether any group has moved. `kind` is what the `answers` have measured.
     async fn apply_rule(
         &self,
         groups: &[GroupStatus],
         wait: ClientWait,
         rates: SendRates,
+        kind: LinkProbeKind,
         mut answers: Vec<VoterEvidence>,
     ) -> bool {
         let busy_cores = self.lock_policy().busy_cores;
@@ -176,16 +197,21 @@ impl LeaderTransferHandler {
                 .iter()
                 .any(|it| it.bottleneck == Bottleneck::Network)
         };
-        // A link that carries next to nothing is not worth the delay of another probe.
-        if rates.match_probe(wait, self.probe_timeout()) && groups.iter().any(blames_link) {
-            let mut others = groups.to_vec();
-            others.iter_mut().for_each(|status| status.voters.retain(|voter| *voter != leader.node));
-            let bandwidths = self.probe_voters(&others, LinkProbeKind::Bandwidth).await;
-            for voter in &mut answers {
-                if bandwidths.iter().any(|it| it.node == voter.node && rates.would_fill(wait, &it.probe)) {
-                    voter.lacks_bandwidth = true;
-                    self.lock_policy().reset_faster_peer(voter.node);
+        // Traffic that fills no measurable link is not worth the delay of another probe.
+        if rates.would_fill(wait, TRANSFER_TIME_MAX) && groups.iter().any(blames_link) {
+            let filled = match kind {
+                LinkProbeKind::Bandwidth => voters_without_bandwidth(&answers, wait, rates),
+                LinkProbeKind::RoundTrip => {
+                    let has_answered = |voter: &NodeId| answers.iter().any(|it| it.node == *voter);
+                    let mut others = groups.to_vec();
+                    others.iter_mut().for_each(|status| status.voters.retain(has_answered));
+                    let bandwidths = self.probe_voters(&others, LinkProbeKind::Bandwidth).await;
+                    voters_without_bandwidth(&bandwidths, wait, rates)
                 }
+            };
+            for voter in answers.iter_mut().filter(|voter| filled.contains(&voter.node)) {
+                voter.lacks_bandwidth = true;
+                self.lock_policy().reset_faster_peer(voter.node);
             }
         }
         let moves = join_all(
@@ -238,6 +264,15 @@ impl LeaderTransferHandler {
         self.force_transfer(group, term, to, keeps_up).await;
         Some(to)
     }
+}
+
+/// The voters whose best link `rates` would fill, by their probes of bandwidth.
+fn voters_without_bandwidth(answers: &[VoterEvidence], wait: ClientWait, rates: SendRates) -> Vec<NodeId> {
+    let is_filled = |voter: &&VoterEvidence| {
+        let best_us = voter.probe.links_us.iter().map(|(_, us)| u64::from(*us)).min();
+        best_us.is_some_and(|us| rates.would_fill(wait, Duration::from_micros(us)))
+    };
+    answers.iter().filter(is_filled).map(|voter| voter.node).collect()
 }
 
 /// The other voters of `groups` that answer heartbeats.

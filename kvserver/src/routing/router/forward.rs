@@ -187,15 +187,21 @@ impl GroupRequestRouter {
     /// Resolves with the node that has replaced `former` as leader of `group`, and reports the stall until then. It takes two
     /// consecutive checks, so that a responsive former leader has time to report each write's outcome.
     async fn wait_for_successor(&self, group: GroupId, former: NodeId, sent_at: Instant) -> NodeId {
-        let mut was_replaced = false;
+        let (mut was_replaced, mut first_term) = (false, None);
         loop {
             sleep(LEADER_CHECK_INTERVAL).await;
             self.routes.stalls.report(group, former);
-            let leader =
-                self.locally_known_leader(group).or_else(|| self.routes.successor_since(group, sent_at));
+            // A distant replica learns of an election several round trips before it is in touch again.
+            let local = self.replica_of(group).map(|replica| replica.group.term_and_leader());
+            let election = local
+                .filter(|&(term, leader)| term > *first_term.get_or_insert(term) && leader != Some(former));
+            let leader = election
+                .and_then(|(_, leader)| leader)
+                .or_else(|| self.locally_known_leader(group))
+                .or_else(|| self.routes.successor_since(group, sent_at));
             match leader.filter(|leader| *leader != former) {
                 Some(successor) if was_replaced => return successor,
-                successor => was_replaced = successor.is_some(),
+                successor => was_replaced = successor.is_some() || election.is_some(),
             }
         }
     }

@@ -218,17 +218,39 @@ async fn congested_leaders_give_way_in_a_row() {
     }
 }
 
-/// A congested leader gives way in time among distant voters, too.
+/// A congested leader gives way in time up to the longest round trip that the default timeouts allow, also while it commits.
 #[tokio::test(start_paused = true)]
 async fn a_congested_leader_gives_way_to_distant_voters() {
-    let (cluster, distant) = (Cluster::settled().await, round_trip(200));
-    (1..=3).for_each(|node| cluster.set_links(node, distant));
-    sleep(Duration::from_secs(10)).await;
-    cluster.set_links(1, LinkConfig { delay_min: distant.delay_min, ..narrow_link() });
-    tokio::join!(
-        cluster.exchange(1, Method::PUT, "/v1/kv/large", large_value()),
-        assert_serving(&cluster, &[2, 3], 5, "n1 is narrow")
-    );
+    for (ms, is_committing) in [(200, false), (350, false), (500, true), (600, false)] {
+        let (cluster, distant) = (Cluster::settled().await, round_trip(ms));
+        (1..=3).for_each(|node| cluster.set_links(node, distant));
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(cluster.leader(2).await.0, Some(1), "{ms} ms");
+        if is_committing {
+            cluster.exchange(1, Method::PUT, "/v1/kv/k?timeout=100", "v").await;
+        }
+        cluster.set_links(1, LinkConfig { delay_min: distant.delay_min, ..narrow_link() });
+        let what = format!("n1 is narrow at {ms} ms");
+        tokio::join!(
+            cluster.exchange(1, Method::PUT, "/v1/kv/large", large_value()),
+            assert_serving(&cluster, &[2, 3], 5, &what)
+        );
+        cluster.tear_down().await;
+    }
+}
+
+/// A leader that saturates its link stays if the other links are as narrow. A delay stands in for the queue of its interface.
+#[tokio::test(start_paused = true)]
+async fn equally_narrow_links_keep_a_busy_leader() {
+    let (cluster, value) = (Cluster::settled().await, "x".repeat(30_000));
+    let link = LinkConfig { bytes_per_second: Some(300_000), ..LinkConfig::default() };
+    (1..=3).for_each(|node| cluster.set_links(node, link));
+    cluster.set_links(1, LinkConfig { delay_min: Duration::from_millis(50), ..link });
+    let (before, began) = (cluster.leader(1).await, Instant::now());
+    while began.elapsed() < Duration::from_secs(18) {
+        assert!(cluster.exchange(1, Method::PUT, "/v1/kv/k", &value).await.status.is_success());
+    }
+    assert_eq!(cluster.leader(1).await, before);
 }
 
 /// A congested leader gives way also just after another has, which could not be called.
