@@ -14,6 +14,9 @@ pub(crate) const ITEMS_MAX: usize = 2_048;
 /// The bytes that a peer message reserves beyond keys and values: 512 per item, for its stamp and counters or its error.
 pub(crate) const FRAME_RESERVED_BYTES: usize = ITEMS_MAX * 512;
 
+/// How often a request that waits checks who leads its group.
+pub(crate) const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
 /// A request without its operation. Its space is a name until the node has looked up the id.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RequestMetadata<S = SpaceId> {

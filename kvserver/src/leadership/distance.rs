@@ -10,13 +10,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The rounds of probes in one window. A peer must answer half of them.
-const WINDOW_ROUNDS: u32 = 20;
+pub(super) const WINDOW_ROUNDS: u32 = 20;
 
 /// Nodes start to report once one of them has a peer this far away.
 const DISTANT_MS: u16 = 10;
-
-/// A distance has changed if it differs by more than a fifth plus this.
-const TOLERANCE_MS: u16 = 2;
 
 type Distances = BTreeMap<NodeId, u16>;
 
@@ -78,8 +75,9 @@ impl DistanceWindow {
     }
 }
 
+/// By more than a fifth. The offset keeps the jitter of a local network from counting.
 fn differs(known_ms: u16, measured_ms: u16) -> bool {
-    known_ms.abs_diff(measured_ms) > known_ms / 5 + TOLERANCE_MS
+    known_ms.abs_diff(measured_ms) > known_ms.saturating_add(DISTANT_MS) / 5
 }
 
 #[cfg(test)]

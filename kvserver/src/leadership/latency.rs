@@ -15,7 +15,7 @@ const WINDOW_SAMPLES: usize = 5;
 /// A node is much slower than another at this multiple of its latency. Disks whose syncs all take 1 to 3 s stay below it.
 pub(super) const SLOW_FACTOR: u64 = 4;
 
-/// A smaller difference between two nodes is not worth an election, however long it lasts.
+/// A smaller difference between two nodes is not worth an election, however long it lasts. So no wait is polled more often.
 pub(super) const EXCESS_MIN: Duration = Duration::from_millis(40);
 
 /// See the [module](self). All times are in microseconds.

@@ -1,6 +1,6 @@
 //! The task that measures this node's latency and links once a second, and fetches its peers' latencies.
 
-use super::distance::DistanceWindow;
+use super::distance::{DistanceWindow, WINDOW_ROUNDS};
 use super::latency::{LatencyRoundMeasurements, LatencyWindow};
 use super::links::LinkProbeResult;
 use super::message::{LEADERSHIP_SERVICE, Request};
@@ -21,9 +21,6 @@ use tokio::time::{Instant, sleep};
 /// A round consists of such timers. Their interval is no multiple of the 100 ms in which the kernel hands out CPU
 /// quotas, so they fall into throttled periods, too.
 const TIMER_INTERVAL: Duration = Duration::from_millis(230);
-
-/// How long the controller may take to store this node's distances.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs until it is dropped. `cpu_seconds` returns the CPU time that the process has used.
 pub(crate) async fn run(leadership: Arc<LeaderTransferHandler>, cpu_seconds: fn() -> Option<f64>) {
@@ -94,7 +91,8 @@ fn report_distances(
         *reports = JoinSet::new();
         reports.spawn_boxed(async move {
             let change = ClusterChange::SetRoundTrips { node, round_trips_ms };
-            if let Err(error) = controller.execute_cluster_change(None, change, REPORT_TIMEOUT).await {
+            let window = PROBE_INTERVAL * WINDOW_ROUNDS;
+            if let Err(error) = controller.execute_cluster_change(None, change, window).await {
                 tracing::debug!(%error, "the controller has not confirmed this node's round trips");
             }
         });

@@ -4,11 +4,13 @@
 //! therefore in place whenever the transfer happened, even if every reply is lost. A leader gives way only to a voter
 //! that has just caught up, because it takes no writes until the election ends.
 
+use super::latency::EXCESS_MIN;
 use super::links::PeerLinks;
 use super::message::{LEADERSHIP_SERVICE, LeaderFitnessReport, Request};
 use super::policy::StepDownPolicy;
 use super::rule::WAIT_MAX;
 use crate::replica::local::LocalReplicas;
+use crate::request::LEADER_CHECK_INTERVAL;
 use crate::service::LeaderTransferError;
 use bincode::BorrowDecode;
 use bytes::Bytes;
@@ -27,12 +29,6 @@ pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long each step of a transfer may take: the successor's catching up, and its election.
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// How often a transfer checks the state of its group while it waits.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// The pause before the chosen node asks again, while the group has no reachable leader.
-const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// This node's part in leadership transfers.
 pub(crate) struct LeaderTransferHandler {
@@ -199,11 +195,11 @@ impl LeaderTransferHandler {
             };
             self.lock_policy().retain_pins(|pinned| pinned != group);
             if matches!(error, LeaderTransferError::Refused(_))
-                || time_remaining(deadline) < 2 * RETRY_INTERVAL
+                || time_remaining(deadline) < 2 * LEADER_CHECK_INTERVAL
             {
                 return Err(error);
             }
-            sleep(RETRY_INTERVAL).await;
+            sleep(LEADER_CHECK_INTERVAL).await;
         }
     }
 
@@ -246,14 +242,14 @@ impl LeaderTransferHandler {
                     "{leader} stepped down, but {node} does not lead"
                 )));
             }
-            sleep(POLL_INTERVAL).await;
+            sleep(EXCESS_MIN).await;
         }
     }
 
     /// Resolves with the leader of a term after `term`.
     async fn wait_for_successor(&self, group: GroupId, term: u64) -> NodeId {
         loop {
-            sleep(RETRY_INTERVAL).await;
+            sleep(LEADER_CHECK_INTERVAL).await;
             let later = self.local_replica_status(group).filter(|status| status.term > term);
             if let Some(leader) = later.and_then(|status| status.leader) {
                 return leader;
@@ -315,7 +311,7 @@ impl LeaderTransferHandler {
             if Instant::now() >= deadline {
                 return Err(LeaderTransferError::Refused(obstacle));
             }
-            sleep(POLL_INTERVAL).await;
+            sleep(EXCESS_MIN).await;
         }
     }
 

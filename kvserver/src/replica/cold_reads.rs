@@ -2,19 +2,16 @@
 //! never changes, however long the disk takes.
 
 use crate::encoded::EncodedReply;
+use crate::request::LEADER_CHECK_INTERVAL;
 use bytes::Bytes;
 use kvserver_machine::KvMachine;
 use operations::Reply;
 use proto::{Code, Error};
 use raftstore::{Group, PinnedValue, ValueReadError};
-use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 /// About what a pinned value takes.
 const PINNED_VALUE_BYTES: usize = 128;
-
-/// How often a read that waits for the disk checks whether its node still leads.
-const LEADERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The replies to a batch of reads, as they leave the machine.
 #[derive(Default)]
@@ -74,7 +71,7 @@ async fn read_values(
 ) -> Result<Vec<Result<Bytes, ValueReadError>>, Error> {
     let (was_leader, mut read) = (group.leads(), group.read_values_in_turn(cold));
     loop {
-        let until = deadline.min(Instant::now() + LEADERSHIP_CHECK_INTERVAL);
+        let until = deadline.min(Instant::now() + LEADER_CHECK_INTERVAL);
         if let Ok(values) = timeout_at(until, &mut read).await {
             return Ok(values);
         }

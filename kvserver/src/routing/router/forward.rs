@@ -4,7 +4,7 @@ use super::{GroupRequestRouter, envelope};
 use crate::encoded::{self, EncodedReply};
 use crate::gathering;
 use crate::rejection::{from_call_error, lost_reply_error, not_leader_error};
-use crate::request::{BatchRoutingOptions, ITEMS_MAX, RoutedReplies};
+use crate::request::{BatchRoutingOptions, ITEMS_MAX, LEADER_CHECK_INTERVAL, RoutedReplies};
 use crate::routing::routes::RoutingTable;
 use common::btree::CollectBTree;
 use futures_util::future::join_all;
@@ -19,9 +19,6 @@ use tokio::time::{Instant, sleep};
 /// How long past its deadline a forwarded batch is awaited: the leader's reply at the deadline says which writes were
 /// confirmed, while a timeout says nothing.
 const HOP_GRACE: Duration = Duration::from_millis(100);
-
-/// How often a forwarded batch that has no answer checks whether its node still leads.
-const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The most nodes that the router asks in turn for a group's leader.
 const NODES_TRIED_MAX: usize = 5;
