@@ -10,6 +10,7 @@ use service_recipes::Mirror;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 
 /// The prefix of presence keys: `here/{room}/person` for a membership, `here/{}/person` for a claimed name.
 const PRESENCE_PREFIX: &str = "here/";
@@ -23,6 +24,8 @@ pub(crate) struct PresenceTracker {
     connections: Mutex<Vec<Arc<ConnectionPresence>>>,
     /// Signals that a connection has come, gone or changed.
     pub(crate) changed: Arc<Notify>,
+    /// When the presence task last served a user.
+    pub(crate) progressed_at: Arc<Mutex<Instant>>,
 }
 
 pub(crate) fn nickname_key(nick: &str) -> String {
@@ -36,7 +39,13 @@ pub(crate) fn membership_key(room: &str, nick: &str) -> String {
 impl PresenceTracker {
     pub(crate) fn new(client: Client) -> Self {
         let read = |record: &Record| Some(record.value.clone());
-        Self { client, mirror: Mirror::new(read), connections: Mutex::default(), changed: Arc::default() }
+        Self {
+            client,
+            mirror: Mirror::new(read),
+            connections: Mutex::default(),
+            changed: Arc::default(),
+            progressed_at: Arc::new(Mutex::new(Instant::now())),
+        }
     }
 
     pub(crate) async fn sync_mirror(&self) -> Error {
@@ -84,7 +93,8 @@ impl PresenceTracker {
 
     /// Adds a connection. [`ConnectionPresence::name_fence`] tells whether it got its name.
     pub(crate) fn register_connection(&self, speaker: ChatUser) -> Arc<ConnectionPresence> {
-        let attendance = Arc::new(ConnectionPresence::new(speaker, self.changed.clone()));
+        let attendance =
+            Arc::new(ConnectionPresence::new(speaker, self.changed.clone(), self.progressed_at.clone()));
         self.connections.lock().push(attendance.clone());
         self.changed.notify_one();
         attendance

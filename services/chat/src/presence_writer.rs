@@ -8,13 +8,13 @@ use crate::names::ChatUser;
 use crate::presence::{PresenceTracker, membership_key, nickname_key};
 use crate::presence_state::{ConnectionPresence, NicknameClaimStatus};
 use client::{Client, Code, Error, Lease, LeaseId, Value, WritePrecondition};
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use service_host::sleep_aligned;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// The lease's TTL: a node's users expire if the node does not renew it within this time.
 const LEASE_TTL: Duration = Duration::from_secs(10);
@@ -95,7 +95,11 @@ async fn run_reconcile_loop(presence: &PresenceTracker, lease: LeaseId) -> Resul
         for batch in [gone, here] {
             let batch = stream::iter(batch).map(Ok);
             batch
-                .try_for_each_concurrent(CONCURRENCY_MAX, |writer| writer.reconcile_user_keys(presence))
+                .try_for_each_concurrent(CONCURRENCY_MAX, |writer| {
+                    writer
+                        .reconcile_user_keys(presence)
+                        .map_ok(|()| *presence.progressed_at.lock() = Instant::now())
+                })
                 .await?;
         }
         writers.retain(|_, writer| !writer.connections.is_empty());

@@ -12,7 +12,7 @@ use service_host::{BudgetHolder, Host, MemoryClass, Problem};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 /// How long a client may take to identify itself.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(30);
@@ -56,8 +56,7 @@ async fn run_session(
     rooms: &Arc<RoomStore>,
     socket: &mut ClientWebSocket,
 ) -> Result<Infallible, WebSocketEnd> {
-    let hello = timeout(HELLO_TIMEOUT, await_hello(rooms, socket)).await;
-    let mut person = hello.map_err(|_| WebSocketEnd::Close(close_code::POLICY, "no hello in time"))??;
+    let mut person = await_hello(rooms, socket).await?;
     loop {
         tokio::select! {
             message = socket.receive() => {
@@ -80,8 +79,11 @@ async fn await_hello(
     rooms: &Arc<RoomStore>,
     socket: &mut ClientWebSocket,
 ) -> Result<ChatSession, WebSocketEnd> {
-    loop {
-        let message = socket.receive().await?;
+    // The deadline is the client's: it does not interrupt the wait for a name.
+    let (deadline, late) =
+        (Instant::now() + HELLO_TIMEOUT, || WebSocketEnd::Close(close_code::POLICY, "no hello in time"));
+    while Instant::now() < deadline {
+        let message = timeout_at(deadline, socket.receive()).await.map_err(|_| late())??;
         if !message.is_text {
             continue;
         }
@@ -94,8 +96,9 @@ async fn await_hello(
             _ => json!({"error": "say who you are first: {\"do\":\"hello\",\"nick\":\"ann\"}"}),
         };
         refusal["id"] = json!(request.id);
-        socket.send_text(&refusal.to_string()).await?;
+        timeout_at(deadline, socket.send_text(&refusal.to_string())).await.map_err(|_| late())??;
     }
+    Err(late())
 }
 
 async fn welcome(
