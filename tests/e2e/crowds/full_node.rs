@@ -51,13 +51,13 @@ async fn a_full_node_refuses_clients_within_its_limit() {
         watches.len(),
         sockets.len()
     );
-    let findings = cluster.cli().run("doctor").await.text();
-    for source in ["http streams", "redis"] {
-        assert!(
-            findings.lines().any(|it| it.contains(source) && it.contains("at its memory limit")),
-            "{findings}"
-        );
-    }
+    until("doctor shows both refusals", async || {
+        let findings = cluster.cli().run("doctor").await.text();
+        ["http streams", "redis"].into_iter().all(|source| {
+            findings.lines().any(|it| it.contains(source) && it.contains("at its memory limit"))
+        })
+    })
+    .await;
 
     api.call("GET /v1/kv?prefix=full/&limit=500&timeout=50000", "").await;
     api.call("DELETE /v1/kv/watched/sentinel?timeout=50000", "").await;

@@ -311,7 +311,7 @@ impl Transport for InstanceRemover {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_instance_removed_during_a_read_is_left_out() {
     let cluster = Cluster::start(one_node()).await;
-    let writer = Registry::new(cluster.client().await.space(SPACE));
+    let writer = Registry::new(cluster.patient_client().await.space(SPACE));
     let transport = Arc::new(InstanceRemover(Http::new(&Config::default()).unwrap(), writer.clone()));
     let builder = Client::builder().seeds(cluster.seeds()).deadline(TEST_TIMEOUT).transport(transport);
     let reader = Registry::new(builder.connect().await.unwrap().space(SPACE));

@@ -2,7 +2,7 @@
 
 use crate::redis::redis_faults::FaultyRedisCluster;
 use crate::redis::redis_histories::exchange;
-use crate::support::{ClusterExt, RedisConnection, SecuredCluster, one_node, start_redis};
+use crate::support::{ClusterExt, RedisConnection, SecuredCluster, ShapeExt, one_node, start_redis};
 use futures_util::future::{join, join_all};
 use serde_json::json;
 use std::cell::{Cell, RefCell};
@@ -101,7 +101,8 @@ async fn a_stalled_or_killed_client_leaves_the_others_alone() {
 /// The write of a connection that is closed while its batch waits for a quorum is never sent. The other client's takes effect once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_closed_connection_withdraws_only_its_own_write() {
-    let mut cluster = Cluster::prepare(&Shape::default());
+    // A node that is cut off for three election timeouts closes all connections. The commands must time out before that.
+    let mut cluster = Cluster::prepare(&Shape::default().with(&["raft.election_timeout_ms_max=15000"]));
     let (network, ports) = (ProxiedPeerNetwork::interpose(&mut cluster).await, cluster.enable("redis"));
     cluster.start_all().await;
     let address = ports.address(cluster.leader(1).await as u16 - 1);

@@ -130,7 +130,10 @@ async fn body_bytes_in_flight() {
 async fn connections_at_the_memory_limit() {
     let (stand, mut wires) = (Stand::new().await, Vec::new());
     stand.fake.memory.set_refuses_clients(true);
+    let _clock = stop_clock();
     while wires.len() <= access::RequestMemory::RESERVED_CONNECTIONS {
+        // The first connection has been idle for long enough when the last one arrives.
+        advance(Duration::from_millis(10)).await;
         let mut wire = Wire::connect(stand.address).await;
         assert_eq!(wire.ask("GET /healthz", &[], b"").await.status, 200);
         wires.push(wire);
