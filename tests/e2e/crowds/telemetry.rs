@@ -46,8 +46,8 @@ async fn all_query_logs() {
 /// Series, lists and entries that exceed the memory of one request arrive whole. A query that needs them all at once names its limit.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_results_are_streamed() {
-    const COUNT: usize = 5_000;
-    let mut cluster = Cluster::prepare(&one_node().with(&["memory_bytes_max=134217728"]));
+    const COUNT: usize = 7_000;
+    let mut cluster = Cluster::prepare(&one_node().with(&["memory_bytes_max=201326592"]));
     cluster.start_all().await;
     let (api, text) = (cluster.api(1), filler(SMALL_ITEM_BYTES));
     let now = api.retry("GET /v1/status", "").await.json()["clock_ms"].as_i64().expect("a time") / 1_000;
@@ -70,9 +70,9 @@ async fn large_results_are_streamed() {
     assert!(status == 422 && error.contains("memory_bytes_max"), "{error:.300}");
 
     let line =
-        "GET /v1/logs/loki/api/v1/query_range?query=%7Bprogram%3D%22big%22%7D&direction=forward&limit=4990";
+        "GET /v1/logs/loki/api/v1/query_range?query=%7Bprogram%3D%22big%22%7D&direction=forward&limit=6990";
     let body = api.call(line, "").await.json();
     let entries =
         body["data"]["result"].as_array().unwrap().iter().flat_map(|it| it["values"].as_array().unwrap());
-    assert!(entries.map(|entry| &entry[1]).eq(&expected[..4_990]));
+    assert!(entries.map(|entry| &entry[1]).eq(&expected[..6_990]));
 }

@@ -10,6 +10,9 @@ const FIRST_PAGE_ITEMS: usize = 256;
 /// Pages grow until they take this part of what one request may.
 const PAGE_MEMORY_DIVISOR: usize = 8;
 
+/// A larger page is divided instead of waiting for its memory, which the shrunk budget of a full node may never have.
+const WAITING_BYTES_MAX: usize = 6 << 20;
+
 /// How many series, labels or entries to read at once; by default all. It follows the memory that the previous attempt took.
 #[derive(Clone, Copy, Debug)]
 pub struct PageSize(usize);
@@ -39,7 +42,7 @@ impl PageSize {
 
     /// The size with which to repeat a failed page; `None` unless it was large and lacked memory. A small one waits instead.
     pub fn after_failure(self, meter: &MemoryMeter) -> Option<Self> {
-        let is_too_large = meter.has_failed() && meter.peak_bytes() > 2 * Self::target_bytes(meter);
+        let is_too_large = meter.has_failed() && meter.peak_bytes() > WAITING_BYTES_MAX;
         (is_too_large && self.0 > 1).then(|| Self(self.0.div_ceil(4).min(FIRST_PAGE_ITEMS)))
     }
 }
