@@ -52,7 +52,7 @@ use proto::{
 use raftstore::random;
 use rand::Rng;
 use relief::ReliefBudget;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -60,9 +60,6 @@ use tokio::time::Instant;
 
 /// How long the coordinator tries to notify shards of a decision before it leaves that to their leaders.
 const CONCLUDE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// A deciding group that answers no commit for this long is probed with a write.
-const COMMIT_STALL_TIME: Duration = Duration::from_secs(1);
 
 /// The greatest wall-clock age at which a transaction may be sent to the deciding shard for commit; no request takes longer.
 const AGE_MAX: Duration = TIMEOUT_MAX;
@@ -81,8 +78,6 @@ pub(crate) struct InternalShardClient {
     keys: Arc<OnceLock<Vec<Bytes>>>,
     /// One for each [`relief::ReliefClass`].
     relief_budgets: Arc<Mutex<[ReliefBudget; 3]>>,
-    /// Since when each deciding group has owed this node the answer to a commit across groups, and has answered none.
-    awaited_deciders: Arc<Mutex<BTreeMap<Option<GroupId>, Instant>>>,
 }
 
 impl InternalShardClient {
@@ -92,16 +87,11 @@ impl InternalShardClient {
             stamps: SessionStampAllocator::default(),
             keys: Arc::default(),
             relief_budgets: Arc::default(),
-            awaited_deciders: Arc::default(),
         }
     }
 
     fn lock_relief_budgets(&self) -> MutexGuard<'_, [ReliefBudget; 3]> {
         self.relief_budgets.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn lock_awaited_deciders(&self) -> MutexGuard<'_, BTreeMap<Option<GroupId>, Instant>> {
-        self.awaited_deciders.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A key of a shard, whether or not it exists.
@@ -124,8 +114,7 @@ impl InternalShardClient {
         first.is_some() && shards.all(|shard| home(shard) == first)
     }
 
-    /// Waits until each group of these shards has answered a read, which shows that it has a quorum. Hanging disks delay no read, so a
-    /// group whose commits stall must also answer a write.
+    /// Waits until each group of these shards has committed a write without effect. A read would not show that its disks hang.
     async fn probe_groups(
         &self,
         shards: &[ShardId],
@@ -133,26 +122,15 @@ impl InternalShardClient {
         request_id: u128,
     ) -> Result<(), Error> {
         let by_group = shards.iter().map(|shard| (self.group_of(*shard), *shard)).collect_map();
-        for (group, shard) in &by_group {
-            let awaited_since = self.lock_awaited_deciders().get(group).copied();
-            if awaited_since.is_some_and(|since| since.elapsed() >= COMMIT_STALL_TIME) {
-                // Aborting an unknown transaction changes nothing.
-                let abort = Operation::Conclude {
-                    key: self.sample_key_of_shard(*shard),
-                    transaction: random_transaction_id(),
-                    word: TransactionResolutionMessage::Finish { committed: false },
-                };
-                let answer = self.execute_one(abort, deadline, request_id).await;
-                answer.map_err(|error| Error { outcome: FailureOutcome::None, ..error })?;
-                self.lock_awaited_deciders().remove(group);
-            }
-        }
-        let gets =
-            by_group.into_values().map(|shard| Operation::Get { key: self.sample_key_of_shard(shard) });
-        let call = BatchWithDeadline::new(gets.collect(), deadline, request_id);
-        let mut errors =
-            self.execute_in_space(SpaceId::SYSTEM, &call).await.into_iter().filter_map(Result::err);
-        errors.find(|error| error.code != Code::NotFound).map_or(Ok(()), Err)
+        // Aborting an unknown transaction changes nothing.
+        let aborts = by_group.into_values().map(|shard| Operation::Conclude {
+            key: self.sample_key_of_shard(shard),
+            transaction: random_transaction_id(),
+            word: TransactionResolutionMessage::Finish { committed: false },
+        });
+        let answers = self.execute_operations_with_retries(aborts.collect(), deadline, request_id).await;
+        let failure = answers.into_iter().find_map(Result::err);
+        failure.map_or(Ok(()), |error| Err(Error { outcome: FailureOutcome::None, ..error }))
     }
 
     /// Sends operations to their shards, with retries until the deadline.

@@ -25,8 +25,11 @@ use tokio::time::Instant;
 /// How long a shard may take to prepare, while the others hold their locks.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The prepare timeout if the parts together exceed one log entry, every shard has a part, or an attempt has timed out.
+/// The prepare timeout if the parts together exceed one log entry, every shard has a part, or the groups are slow.
 const BULK_PREPARE_TIMEOUT: Duration = Duration::from_millis(BULK_PREPARE_MS);
+
+/// Groups that take longer than this for a write get the bulk timeout to prepare.
+const SLOW_WRITE_TIME: Duration = Duration::from_millis(250);
 
 impl TransactionExecution {
     /// Commits a plan if all its guards hold; `decider` selects the deciding shard if that matters. The shard of a receipt always
@@ -248,7 +251,6 @@ impl TransactionExecution {
             }
             if let Some(refused) = refused {
                 self.has_timed_out.store(!is_conflict(&refused), Ordering::Relaxed);
-                self.has_missed_leader.store(has_missed_leader(&refused), Ordering::Relaxed);
                 return classify_rejection(Error { outcome: FailureOutcome::None, ..refused });
             }
             debug_assert_eq!(contacted.len(), others.len(), "every other shard prepares before the commit");
@@ -258,12 +260,11 @@ impl TransactionExecution {
         let called_off = || Error::new(Code::Contended, "the transaction took too long and was called off");
         let decided = self.commit_at_decider(commit, began_ms, (transaction, &others, decider)).await?;
         self.has_timed_out.store(decided.is_none(), Ordering::Relaxed);
-        self.has_missed_leader.store(false, Ordering::Relaxed);
         decided.ok_or_else(|| TransactionAttemptFailure::Retryable(called_off()))
     }
 
     /// After a timeout, waits until all groups answer, so that one without a quorum does not keep the others' keys locked
-    /// by one attempt after another. Returns whether their disks may be slow, which no read shows.
+    /// by one attempt after another. Returns whether they answer slowly.
     async fn wait_for_groups_after_timeout(
         &self,
         others: &[ShardId],
@@ -273,8 +274,11 @@ impl TransactionExecution {
             return Ok(false);
         }
         let all = [others, &[decider]].concat();
-        self.shards.probe_groups(&all, self.transaction.deadline, self.transaction.request_id).await?;
-        Ok(!self.has_missed_leader.load(Ordering::Relaxed))
+        let Transaction { deadline, request_id, .. } = self.transaction;
+        self.shards.probe_groups(&all, deadline, request_id).await?;
+        // That probe may have waited for an election.
+        let until = deadline.min(Instant::now() + SLOW_WRITE_TIME);
+        Ok(self.shards.probe_groups(&all, until, request_id).await.is_err())
     }
 
     /// Asks the last shard to decide; the others have prepared since `began_ms`. `None` if it has aborted the transaction.
@@ -285,16 +289,7 @@ impl TransactionExecution {
         (transaction, others, decider): (TransactionId, &[ShardId], ShardId),
     ) -> Result<Option<CommitOutcome>, TransactionAttemptFailure> {
         let (shards, Transaction { deadline, request_id, .. }) = (&self.shards, &self.transaction);
-        let awaited = (!others.is_empty()).then(|| shards.group_of(decider));
-        if let Some(group) = awaited {
-            shards.lock_awaited_deciders().entry(group).or_insert_with(Instant::now);
-        }
         let answer = shards.send_commit(commit, began_ms, *deadline, *request_id, self.is_batched).await;
-        if let Some(group) = awaited
-            && answer.as_ref().err().is_none_or(is_conflict)
-        {
-            shards.lock_awaited_deciders().remove(&group);
-        }
         let decided = match decode_transaction_status(answer) {
             Ok((ShardTransactionStatus::Committed, revision)) => {
                 let rest = (!others.is_empty()).then(|| (transaction, others.to_vec(), decider));
@@ -321,12 +316,6 @@ impl TransactionExecution {
 
 fn is_conflict(error: &Error) -> bool {
     matches!(error.code, Code::Contended | Code::VersionMismatch { .. })
-}
-
-/// Whether no leader has taken the request, so that its failure says nothing about disks.
-fn has_missed_leader(error: &Error) -> bool {
-    error.outcome == FailureOutcome::None
-        && matches!(error.code, Code::NoLeader | Code::NotLeader { .. } | Code::WrongGroup { .. })
 }
 
 /// Classifies a shard's rejection of a transaction that had no effect.

@@ -82,15 +82,7 @@ impl TransactionCoordinator {
     ) -> Result<TransactionExecution, Error> {
         validate_transaction(&transaction, class)?;
         let (shards, has_timed_out) = (self.shards.clone(), AtomicBool::new(false));
-        let execution = TransactionExecution {
-            shards,
-            transaction,
-            class,
-            is_batched,
-            has_timed_out,
-            has_missed_leader: AtomicBool::new(false),
-            stamp,
-        };
+        let execution = TransactionExecution { shards, transaction, class, is_batched, has_timed_out, stamp };
         execution.check_limits().map(|()| execution)
     }
 
@@ -118,7 +110,6 @@ impl TransactionCoordinator {
             class: TransactionSizeClass::Ordinary,
             is_batched: false,
             has_timed_out: AtomicBool::new(false),
-            has_missed_leader: AtomicBool::new(false),
             stamp,
         }
     }

@@ -52,8 +52,6 @@ pub(super) struct TransactionExecution {
     pub(super) is_batched: bool,
     /// Whether an attempt has failed because a group did not answer in time.
     pub(super) has_timed_out: AtomicBool,
-    /// Whether that was for lack of a leader.
-    pub(super) has_missed_leader: AtomicBool,
     /// The receipt that its write leaves. Boxed, because the transactions of services have none.
     pub(super) stamp: Option<Box<RequestStamp>>,
 }

@@ -387,9 +387,9 @@ async fn a_silent_decider_gets_no_commit() {
     timeout(OUTAGE_MAX, client.put(&first, "c")).await.unwrap().unwrap();
 }
 
-/// A deciding group whose disks hang answers reads. Once a commit has stalled there, no further key of a healthy group stays locked.
+/// A deciding group whose disks hang answers reads. Still no key of a healthy group stays locked.
 #[tokio::test(start_paused = true)]
-async fn a_stalled_decider_gets_no_second_commit() {
+async fn a_stalled_decider_gets_no_commit() {
     let cluster = five_nodes_with_two_groups().await;
     let groups = cluster.groups().await;
     let mut stalled = Vec::from_iter(groups[1].voters.iter().copied());
@@ -407,10 +407,34 @@ async fn a_stalled_decider_gets_no_second_commit() {
     assert_eq!(commit(0).await.0, 200);
 
     stalled.into_iter().for_each(|node| cluster.disk(node).set_sync_delay(Duration::from_secs(60)));
-    assert_ne!(commit(1).await.0, 200);
-    let (_, problem) = commit(2).await;
-    assert_eq!(problem["outcome"], "none", "{problem}");
-    timeout(OUTAGE_MAX, client.put(key(false, 2), "c")).await.unwrap().unwrap();
+    for round in [1, 2] {
+        let (_, problem) = commit(round).await;
+        assert_eq!(problem["outcome"], "none", "{problem}");
+        timeout(OUTAGE_MAX, client.put(key(false, round), "c")).await.unwrap().unwrap();
+    }
+}
+
+/// The retries of a transaction lock no key while the disks of one of its groups hang.
+#[tokio::test(start_paused = true)]
+async fn a_retry_waits_for_stalled_disks_without_locks() {
+    let cluster = five_nodes_with_two_groups().await;
+    let groups = cluster.groups().await;
+    let mut stalled = Vec::from_iter(groups[1].voters.iter().copied());
+    stalled.sort_indirect_by_key(|node| groups[0].voters.contains(node));
+    let survivor = stalled.pop().unwrap();
+    lead_both_groups(&cluster, survivor).await;
+    let puts = [false, true]
+        .map(|last| serde_json::json!({"op": "put", "key": cluster.name_in(last), "value": "v"}));
+    let (body, client) = (serde_json::json!({"then": puts}).to_string(), cluster.connect(1).await);
+    let write = async {
+        sleep(Duration::from_secs(2)).await;
+        timeout(Duration::from_secs(2), client.put(cluster.name_in(false), "c")).await.unwrap().unwrap();
+        stalled.iter().for_each(|node| cluster.disk(*node).set_syncs_stalled(false));
+    };
+    stalled.iter().for_each(|node| cluster.disk(*node).set_syncs_stalled(true));
+    let (reply, ()) =
+        tokio::join!(cluster.exchange(survivor, Method::POST, "/v1/txn?timeout=10000", &body), write);
+    assert_eq!(reply.status, 200);
 }
 
 /// With a round trip of 500 ms between all nodes, a cluster forms, stays ready without elections, runs transactions, survives
