@@ -89,6 +89,10 @@ impl Machine for KvMachine {
         self.copies.running_snapshot_copy(copy).next_chunk(now, &self.shards, bytes_max).into_whole_chunk()
     }
 
+    fn is_copy_aborted(&self, copy: MachineCopyId) -> bool {
+        !self.copies.has_snapshot_copy(copy)
+    }
+
     fn copy_end(&mut self, copy: MachineCopyId) {
         self.copies.end_snapshot_copy(copy);
     }

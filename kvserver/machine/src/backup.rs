@@ -97,7 +97,7 @@ impl KvMachine {
     /// remains, the chunks together describe the current keys.
     ///
     /// # Errors
-    /// [`ShardCopyEnded`] if another machine has replaced the one that began the copy.
+    /// [`ShardCopyEnded`] if memory ran short, or another machine has replaced the one that began the copy.
     ///
     /// # Panics
     /// At a value that is on disk; see [`get`](Self::get).

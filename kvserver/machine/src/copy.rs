@@ -58,7 +58,7 @@ const SPACES_BYTES_MAX: usize = 5 * SPACES_MAX;
 pub const EXPORT_BYTES_MAX: usize = 8 << 20;
 
 /// The memory of a changed position in addition to its key, in bytes.
-const EXPORT_POSITION_BYTES: usize = 64;
+const POSITION_BYTES: usize = 64;
 
 /// A part of a shard's state, in the order of a copy.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -112,6 +112,16 @@ pub(super) struct CopyTracker {
     /// The changes in each shard since it was exported. Not replicated: a replica that was restored from a snapshot since
     /// then has none.
     exports: Mutex<BTreeMap<ShardId, ChangesSinceExport>>,
+    room: Mutex<CopyRoom>,
+}
+
+/// How far the changed keys of all copies may grow until the node next measures its memory.
+#[derive(Debug, Default)]
+struct CopyRoom {
+    /// `None` without a limit.
+    bytes_max: Option<usize>,
+    taken_bytes: usize,
+    was_exceeded: bool,
 }
 
 /// What changed in a shard since it was exported.
@@ -156,6 +166,27 @@ impl CopyTracker {
         bytes
     }
 
+    /// Returns whether the previous room was exceeded.
+    pub(super) fn renew_room(&self, bytes: usize) -> bool {
+        let mut room = self.room.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::replace(&mut *room, CopyRoom { bytes_max: Some(bytes), ..CopyRoom::default() }).was_exceeded
+    }
+
+    /// Aborts all copies unless they have room for `bytes` more. They are freed at once: the running command may need their memory.
+    fn charge_room(&mut self, bytes: usize) {
+        let room = self.room.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let Some(bytes_max) = room.bytes_max else { return };
+        room.taken_bytes = room.taken_bytes.saturating_add(bytes);
+        if room.taken_bytes > bytes_max {
+            let room = CopyRoom { bytes_max: Some(bytes_max), taken_bytes: 0, was_exceeded: true };
+            *self = Self { begun: self.begun, room: Mutex::new(room), ..Self::default() };
+        }
+    }
+
+    pub(super) fn has_snapshot_copy(&self, id: MachineCopyId) -> bool {
+        self.running.contains_key(&id)
+    }
+
     pub(super) fn has_no_copies(&mut self) -> bool {
         self.running.is_empty()
             && self.shard_copies.get_mut().unwrap_or_else(PoisonError::into_inner).is_empty()
@@ -184,28 +215,33 @@ impl CopyTracker {
         if self.running.is_empty() && of_shards.is_empty() && exports.is_empty() {
             return;
         }
+        let mut added = 0;
         for copy in self.running.values_mut().chain(of_shards.values_mut()) {
+            let before = copy.dirty_key_bytes;
             copy.mark_part_changed(shard, part, existed, exists);
+            added += usize::from(copy.dirty_key_bytes > before);
         }
-        self.track_export_change(shard, part);
+        added += usize::from(self.track_export_change(shard, part));
+        self.charge_room(added * (part.allocated_bytes() + POSITION_BYTES));
     }
 
-    /// Tracks a change so that this replica can take over a copy. Too many changes end the tracking.
-    fn track_export_change(&mut self, shard: ShardId, part: &CopyPositionInShard<'_>) {
+    /// Tracks a change so that this replica can take over a copy. Too many changes end the tracking. Returns whether it is new.
+    fn track_export_change(&mut self, shard: ShardId, part: &CopyPositionInShard<'_>) -> bool {
         let exports = self.exports.get_mut().unwrap_or_else(PoisonError::into_inner);
-        let Some(export) = exports.get_mut(&shard) else { return };
+        let Some(export) = exports.get_mut(&shard) else { return false };
         if matches!(part, CopyPositionInShard::State | CopyPositionInShard::Tail)
             || export.changed_positions().contains_key(part)
         {
-            return;
+            return false;
         }
         let key_bytes = if let CopyPositionInShard::Key(_, key) = part { key.len() } else { 0 };
-        export.bytes += key_bytes + EXPORT_POSITION_BYTES;
+        export.bytes += key_bytes + POSITION_BYTES;
         export.positions.insert(part.clone().into_owned(), true);
         if export.bytes > EXPORT_BYTES_MAX {
             // Freed at once: it is bounded.
             exports.remove(&shard);
         }
+        true
     }
 
     /// Starts tracking a shard's changes; returns the previously tracked positions.

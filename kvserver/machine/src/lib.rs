@@ -27,6 +27,7 @@ pub mod bounds;
 mod chunk;
 mod contention;
 mod copy;
+mod copy_memory;
 mod deferred_free;
 mod digest;
 mod events;

@@ -130,7 +130,7 @@ impl KvMachine {
     /// Returns a copy's next chunk of about `bytes_max` bytes (more only for a single larger record).
     ///
     /// # Errors
-    /// [`ShardCopyEnded`] if the shard was dropped or another machine has replaced this one.
+    /// [`ShardCopyEnded`] if the shard was dropped, memory ran short, or another machine has replaced this one.
     ///
     /// # Panics
     /// At a value that is on disk; see [`get`](Self::get).

@@ -15,7 +15,9 @@ use crate::config::NodeConfig;
 use crate::replica::local::LocalReplicas;
 use access::RequestMemory;
 use cgroup::Cgroup;
+use common::refusals::{Refusal, RefusalKind};
 use kvserver_http::json_bytes_max;
+use kvserver_machine::KvMachine;
 use limit::{LimitSource, MemoryLimitUsage};
 use raftstore::{Host, ScarceResourceKind, sleep_aligned};
 use rule::MemorySample;
@@ -23,12 +25,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Each queue and cache may use the memory limit divided by this.
-const SHARES: u64 = 32;
-
-/// Smaller log segments and parts of snapshots save no memory worth a table of their own.
-const TABLE_BYTES_MIN: usize = 4 << 20;
 
 /// An upper bound on the ingest rate, in bytes per second; it sets the poll interval.
 const GROWTH_BYTES_PER_SECOND: u64 = 512 << 20;
@@ -94,32 +90,33 @@ impl MemoryMonitor {
         RequestMemory::for_limit(self.smallest_limit().map_or(u64::MAX, |(limit, _)| limit))
     }
 
-    /// Caps each queue and cache in `config` at a share of the limit, leaving the rest for data, but never below the largest
-    /// item that must fit.
+    /// Caps each buffer of the storage like a cache, and each queue of requests at what the budget guarantees a class, but none below the
+    /// largest item that must fit.
     pub(crate) fn cap_config_to_limit(&self, mut config: NodeConfig) -> NodeConfig {
         let Some((limit, _)) = self.smallest_limit() else { return config };
-        let share = usize::try_from(limit / SHARES).unwrap_or(usize::MAX);
+        let requests = RequestMemory::for_limit(limit);
+        let (cache, queue) = (requests.cache_bytes(usize::MAX), requests.guaranteed_bytes());
         let body_bytes_max = json_bytes_max(&config.limits);
         let NodeConfig { storage, transport, http, .. } = &mut config;
-        for (bytes, least) in [
-            (&mut storage.tail_bytes_max, 0),
-            (&mut storage.queue_bytes_max, storage.record_bytes_max),
-            (&mut storage.snapshot_part_bytes, TABLE_BYTES_MIN),
-            (&mut transport.queue_bytes_max, transport.request_frame_bytes_max),
-            (&mut http.body_bytes_in_flight_max, body_bytes_max),
+        // sled keeps the contents of an open table in memory. One message should not need several tables.
+        let table = cache.max(transport.request_frame_bytes_max);
+        for (bytes, cap) in [
+            (&mut storage.tail_bytes_max, cache),
+            (&mut storage.queue_bytes_max, cache.max(storage.record_bytes_max)),
+            (&mut storage.snapshot_part_bytes, table),
+            (&mut transport.queue_bytes_max, queue.max(transport.request_frame_bytes_max)),
+            (&mut http.body_bytes_in_flight_max, queue.max(body_bytes_max)),
         ] {
-            *bytes = (*bytes).min(share.max(least));
+            *bytes = (*bytes).min(cap);
         }
-        // sled keeps the contents of an open segment in memory.
-        let share = (limit / SHARES).max(TABLE_BYTES_MIN as u64);
-        storage.segment_bytes = storage.segment_bytes.min(share);
+        storage.segment_bytes = storage.segment_bytes.min(table as u64);
         config
     }
 
-    /// Caps values like a queue until the first poll, which a replay may outrun.
+    /// Caps values like a cache until the first poll, which a replay may outrun.
     pub(crate) fn set_initial_value_budget(&self, host: &Host) {
         if let Some((limit, _)) = self.smallest_limit() {
-            host.set_value_memory_budget(limit / SHARES);
+            host.set_value_memory_budget(RequestMemory::for_limit(limit).cache_bytes(usize::MAX) as u64);
         }
     }
 
@@ -131,11 +128,19 @@ impl MemoryMonitor {
         requests: RequestMemory,
         gauges: MemoryGauges,
     ) {
-        let mut driver =
-            MemoryDriver { monitor: self, host, replicas, requests, gauges, is_low: false, is_full: false };
-        while let Ok((pause, returned)) = common::task::spawn_blocking(move || (driver.poll(), driver)).await
+        let mut enforcer = MemoryLimitEnforcer {
+            monitor: self,
+            host,
+            replicas,
+            requests,
+            gauges,
+            is_low: false,
+            is_full: false,
+        };
+        while let Ok((pause, returned)) =
+            common::task::spawn_blocking(move || (enforcer.poll(), enforcer)).await
         {
-            driver = returned;
+            enforcer = returned;
             match pause == POLL_INTERVAL_RANGE.1 {
                 true => sleep_aligned(pause).await,
                 false => tokio::time::sleep(pause).await,
@@ -164,8 +169,8 @@ impl MemoryMonitor {
     }
 }
 
-/// Tells writers, followers, values, requests and ports how much they may take.
-struct MemoryDriver {
+/// Tells writers, followers, values, requests, copies and ports how much they may take.
+struct MemoryLimitEnforcer {
     monitor: MemoryMonitor,
     host: Arc<Host>,
     replicas: Arc<LocalReplicas>,
@@ -175,7 +180,7 @@ struct MemoryDriver {
     is_full: bool,
 }
 
-impl MemoryDriver {
+impl MemoryLimitEnforcer {
     /// Returns the time until the next poll. Blocks while a replica is busy, and while the kernel sums a cgroup's pages.
     fn poll(&mut self) -> Duration {
         let (intake, are_opened) = (self.host.intake(), self.replicas.are_opened());
@@ -196,6 +201,7 @@ impl MemoryDriver {
         self.host.set_value_memory_budget(sample.value_bytes_max());
         self.requests.fit_into(sample.request_room_bytes());
         self.requests.set_refuses_clients(sample.refuses_clients());
+        self.limit_copies(&sample);
         intake.set_free_memory(kernel.free_bytes());
         // raftstore deducts the snapshots in transfer itself.
         let spare_bytes = MemorySample { unevictable_bytes, ..sample }.follower_room_bytes();
@@ -212,6 +218,26 @@ impl MemoryDriver {
             false => intake.resume(ScarceResourceKind::Memory),
         }
         poll_interval(if are_opened { sample.room_bytes() } else { 0 })
+    }
+
+    /// Divides the room for pending changes among the replicas, and reports those that have exceeded theirs.
+    fn limit_copies(&self, sample: &MemorySample) {
+        let replicas = self.replicas.all();
+        let pending =
+            Vec::from_iter(replicas.iter().map(|it| it.group.read_stale(KvMachine::pending_change_bytes)));
+        let copying = pending.iter().filter(|bytes| **bytes > 0).count().max(1) as u64;
+        for (replica, pending_bytes) in replicas.iter().zip(pending) {
+            let room_bytes = sample.copy_room_bytes(pending_bytes, copying);
+            if replica.group.read_stale(|machine| machine.renew_copy_room(room_bytes)) {
+                let refusal = Refusal {
+                    kind: RefusalKind::Eviction,
+                    source: "copies",
+                    reason: "a snapshot, backup or shard move lacked the memory for changed keys, and must begin again",
+                    remedy: "raise memory_bytes_max, or delete more slowly",
+                };
+                self.requests.refusals().record(refusal, &replica.group.id());
+            }
+        }
     }
 }
 
@@ -307,8 +333,9 @@ mod tests {
         for mib in [1, 64, 256, 1 << 10] {
             assert_eq!(fit(mib).validate(), Ok(()), "{mib} MiB");
         }
-        assert_eq!(fit(256).storage.tail_bytes_max, 8 << 20);
-        assert_eq!(fit(256).storage.segment_bytes, 8 << 20);
+        assert_eq!(fit(256).storage.tail_bytes_max, 4 << 20);
+        assert_eq!(fit(256).storage.segment_bytes, 4 << 20);
+        assert_eq!(fit(64).http.body_bytes_in_flight_max, 8 << 20);
         assert_eq!(fit(8 << 10), config);
         assert_eq!(fit(0), config);
     }

@@ -35,11 +35,15 @@ impl BackupCopyRegistry {
     }
 
     pub(super) fn begin_copy(&self, machine: &KvMachine, copy: ShardCopyId) -> ReplicaBackupReply {
-        if let Err(refused) = machine.backup_begin(copy) {
+        let mut cursors = self.lock_cursors();
+        // A repeated request must not revive an aborted copy, which has forgotten its deletions.
+        if !cursors.contains_key(&copy)
+            && let Err(refused) = machine.backup_begin(copy)
+        {
             return ReplicaBackupReply::Refused(refused.to_string());
         }
         let begun = BackupCopyCursor { next: 0, last: None, last_request_at: Instant::now() };
-        self.lock_cursors().entry(copy).or_insert(begun);
+        cursors.entry(copy).or_insert(begun);
         ReplicaBackupReply::Begun { bytes: machine.usage().bytes }
     }
 

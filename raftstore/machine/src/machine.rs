@@ -101,6 +101,12 @@ pub trait Machine: Any + Send + Sync {
     /// If `copy` was not begun or has ended.
     fn copy_next(&mut self, copy: MachineCopyId, bytes_max: usize) -> SnapshotChunk;
 
+    /// Whether the machine has ended `copy` itself, for lack of memory. The caller must begin another.
+    #[doc(hidden)]
+    fn is_copy_aborted(&self, _copy: MachineCopyId) -> bool {
+        false
+    }
+
     /// Ends a copy, finished or not, and frees what was kept for it.
     fn copy_end(&mut self, copy: MachineCopyId);
 

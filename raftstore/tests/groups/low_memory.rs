@@ -45,6 +45,9 @@ struct Memory {
     /// How many snapshots its machines have begun to load.
     loads: AtomicU64,
     fails_loads: AtomicBool,
+    /// How many copies its machines have begun, and how many of the first ones they abort.
+    copies: AtomicU64,
+    aborted_copies: AtomicU64,
     /// The further bytes of memory that its machines report for each byte of data.
     overhead: AtomicU64,
     /// Whether they only estimate those, and do not allocate them.
@@ -105,11 +108,16 @@ impl Machine for Heap {
 
     fn copy_begin(&mut self) -> MachineCopyId {
         self.copied = 0;
-        MachineCopyId(0)
+        MachineCopyId(self.memory.copies.fetch_add(1, Relaxed))
+    }
+
+    fn is_copy_aborted(&self, copy: MachineCopyId) -> bool {
+        copy.0 < self.memory.aborted_copies.load(Relaxed)
     }
 
     /// A chunk is the size so far, and filler for what it adds.
-    fn copy_next(&mut self, _: MachineCopyId, bytes_max: usize) -> SnapshotChunk {
+    fn copy_next(&mut self, copy: MachineCopyId, bytes_max: usize) -> SnapshotChunk {
+        assert!(!self.is_copy_aborted(copy));
         let before = self.copied;
         self.copied = (before + bytes_max as u64).min(self.bytes);
         let mut bytes = self.copied.to_le_bytes().to_vec();
@@ -311,6 +319,20 @@ async fn a_replay_is_counted_as_it_goes() {
     drop(opening);
     assert!((1..16).all(|commands| counted.contains(&commands)), "{counted:?}");
     assert!(host.value_stats().memory_bytes_max.unwrap() <= LIMIT_BYTES - 15 * COMMAND_BYTES);
+    bench.end().await;
+}
+
+/// A snapshot whose copy was aborted begins again.
+#[tokio::test(start_paused = true)]
+async fn an_aborted_snapshot_begins_again() {
+    let bench = Bench::with_short_log(931).await;
+    let memory = &bench.memories[&LEADER];
+    let aborted = memory.copies.load(Relaxed) + 2;
+    memory.aborted_copies.store(aborted, Relaxed);
+    bench.write(FIRST, PUT, 4).await;
+    let has_snapshot = || bench.groups[&(LEADER, FIRST)].status().snapshot_index.is_some();
+    wait_until("a third copy ends", AGREEMENT, || memory.copies.load(Relaxed) > aborted && has_snapshot())
+        .await;
     bench.end().await;
 }
 

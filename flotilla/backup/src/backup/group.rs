@@ -304,7 +304,9 @@ pub(crate) fn rejection_error(group: GroupId, word: &ReplicaBackupReply) -> Back
     BackupCopyError::Transient(match word {
         ReplicaBackupReply::Refused(why) => why.clone(),
         ReplicaBackupReply::Ended => {
-            format!("the replica of {group} was replaced, or has not been asked for a minute")
+            format!(
+                "the replica of {group} was replaced, ran short of memory, or has not been asked for a minute"
+            )
         }
         _ => format!("{group} sent an unexpected reply"),
     })

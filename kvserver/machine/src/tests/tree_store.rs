@@ -77,6 +77,35 @@ fn deleting_keys_does_not_grow_the_machine() {
     assert!((before / 10 * 9..=before).contains(&harness.machine.memory_bytes()));
 }
 
+/// One command that deletes many keys aborts a snapshot, a backup and a move if they lack the room, and only then.
+#[test]
+fn copies_give_way_to_deletes() {
+    let keys = Vec::from_iter((0..500).map(|key| format!("{key:0300}")));
+    for (room_bytes, is_aborted) in [(8 << 20, false), (64 << 10, true)] {
+        let mut harness = MachineHarness::new();
+        let puts =
+            keys.iter().map(|key| Instruction::Put { key: key.as_bytes(), value: b"", lease: Some(0) });
+        run_tree_command(&mut harness, &TreeCommand::Transaction(puts.collect())).unwrap();
+        let (snapshot, others) = (harness.machine.copy_begin(), [1, 2].map(proto::ShardCopyId));
+        harness.machine.backup_begin(others[0]).unwrap();
+        harness.machine.shard_copy_begin(S0, others[1]).unwrap();
+        let have_ended =
+            |machine: &KvMachine| others.map(|copy| machine.partial_copy_next(copy, 1 << 20).is_err());
+        remaining_chunks(&mut harness.machine, snapshot, 1 << 20);
+        assert_eq!(have_ended(&harness.machine), [false; 2]);
+        assert!(!harness.machine.renew_copy_room(room_bytes));
+
+        let deletion = TreeCommand::Transaction(vec![Instruction::Delete(KeyRange::ALL)]);
+        assert_eq!(run_tree_command(&mut harness, &deletion), Some(500));
+        let machine = &mut harness.machine;
+        assert!(machine.pending_change_bytes() <= room_bytes);
+        assert_eq!(have_ended(machine), [is_aborted; 2]);
+        assert_ne!(machine.copy_begin(), snapshot);
+        assert_eq!([machine.is_copy_aborted(snapshot), machine.renew_copy_room(0)], [is_aborted; 2]);
+        assert_eq!(loaded(&copy_chunks(machine, 1 << 20)).digest(), machine.digest());
+    }
+}
+
 /// A tree continues above a deleted one of its name, also after a snapshot. A deletion that level 4 logged replays as it did.
 #[test]
 fn a_deleted_tree_leaves_a_tombstone() {

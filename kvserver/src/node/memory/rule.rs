@@ -7,7 +7,8 @@
 //! ```
 //!
 //! The kernel's figure is only a brake, for what is not counted: other processes, connections, watches, and pages that the allocator keeps.
-//! It can lower each allowance and never raises one. Everything here is a function of one sample, so no past peak outlasts its cause.
+//! Keys and clients stay, so they leave free what deleting the data takes. Values, requests and the pending changes of copies give way.
+//! The brake can lower each allowance and never raises one. Everything here is a function of one sample, so no past peak outlasts its cause.
 
 use super::limit::{LimitSource, MemoryLimitUsage};
 
@@ -98,7 +99,8 @@ impl MemorySample {
     pub(super) fn refuses_clients(&self) -> bool {
         let (step, yielding) = (self.kernel_step(), self.value_bytes.saturating_add(self.request_bytes));
         let reserved = step.saturating_add(self.deletion_bytes);
-        self.kernel_allowance(yielding.min(reserved), reserved.saturating_add(step / 2)) == 0
+        let headroom = self.headroom_bytes().max(2 * step) - step / 2;
+        self.kernel_allowance(yielding.min(reserved), headroom.saturating_add(self.deletion_bytes)) == 0
     }
 
     /// How much followers may still take: they stop later than a leader with the same limit, so that they keep up with it.
@@ -108,6 +110,13 @@ impl MemorySample {
         let for_deletions = self.deletion_bytes.saturating_sub(self.request_bytes);
         counted
             .min(free.map_or(0, |free| free.saturating_add(self.value_bytes).saturating_sub(for_deletions)))
+    }
+
+    /// How far the `pending_bytes` of a replica's snapshots, backups and moves may grow, if so many `replicas` have some. Together they
+    /// always get the margin, so that a full node can make a snapshot.
+    pub(super) fn copy_room_bytes(&self, pending_bytes: u64, replicas: u64) -> u64 {
+        let room = self.kernel_allowance(0, self.kept_free_bytes(self.kernel_step()));
+        (room / replicas).max((self.margin() / replicas).saturating_sub(pending_bytes))
     }
 
     /// What ends a refusal, by the share or by the brake, whichever is nearer.
@@ -131,15 +140,26 @@ impl MemorySample {
         self.kernel_allowance(0, self.brake_free_bytes())
     }
 
-    /// The brake keeps a step free, and up to another as the share fills: that data must be copied, loaded and deleted.
-    /// It also keeps what deleting trees adds, and a part of that again for a snapshot's pending changes.
-    /// Requests may borrow all but the first step, so that readers do not stop writers.
     fn brake_free_bytes(&self) -> u64 {
+        self.kept_free_bytes(self.headroom_bytes())
+    }
+
+    /// `headroom_bytes` and what deleting trees adds. Requests may borrow all but a step, so that readers do not stop writers.
+    fn kept_free_bytes(&self, headroom_bytes: u64) -> u64 {
+        headroom_bytes
+            .saturating_add(self.deletion_bytes)
+            .saturating_sub(self.request_bytes)
+            .max(self.kernel_step())
+    }
+
+    /// A step, and up to another as the share fills: that data must be copied, loaded and deleted. Those tables and half-empty pages take
+    /// the least overhead again, so a small node needs up to a third step. A machine has the kernel's reserve for that.
+    fn headroom_bytes(&self) -> u64 {
         let filled = (self.unevictable_bytes as f64 / self.share_bytes() as f64).min(1.0);
-        let step = self.kernel_step();
-        let for_copies = (step as f64 * filled) as u64 + (self.deletion_bytes / 4).min(step);
-        let for_data = for_copies.saturating_add(self.deletion_bytes);
-        step.saturating_add(for_data.saturating_sub(self.request_bytes))
+        let (step, as_filled) = (self.kernel_step(), |bytes: u64| (bytes as f64 * filled) as u64);
+        let overhead =
+            if self.kernel.source == LimitSource::Machine { 0 } else { OVERHEAD_BYTES_MIN.min(2 * step) };
+        (step + as_filled(step)).max(as_filled(step + overhead))
     }
 
     /// The size of something that takes `held_bytes` at which the kernel would report `free_bytes`.
@@ -216,6 +236,29 @@ mod tests {
         let borrowed = MemorySample { request_bytes: 40 << 20, ..trees };
         assert!(!borrowed.is_full(true));
         assert_eq!([plain, trees, borrowed].map(|it| it.refuses_clients()), [false, true, false]);
+    }
+
+    /// With or without trees, neither keys nor later clients take the 32 MiB that deleting a small node's data needs.
+    #[test]
+    fn keys_and_clients_leave_room_for_deletes() {
+        for reserve in [0, 52] {
+            let states = [208, 212, 220].map(|taken| {
+                let sample =
+                    MemorySample { deletion_bytes: reserve << 20, ..sample(256, taken - reserve, 150, 0) };
+                (sample.is_full(false), sample.refuses_clients())
+            });
+            assert_eq!(states, [(false, false), (true, false), (true, true)]);
+        }
+    }
+
+    /// Copies share what is free beyond a step and the trees' reserve, and always get a little.
+    #[test]
+    fn copies_get_what_deletes_leave() {
+        let rooms = [(160, 9, 1), (160, 9, 2), (200, 1, 1), (200, 9, 1)].map(|(taken, pending, replicas)| {
+            let sample = MemorySample { deletion_bytes: 52 << 20, ..sample(256, taken, 150, 0) };
+            sample.copy_room_bytes(pending << 20, replicas) >> 20
+        });
+        assert_eq!(rooms, [28, 14, 3, 0]);
     }
 
     /// A refusal names the threshold that ends it.

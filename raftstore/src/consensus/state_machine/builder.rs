@@ -90,10 +90,12 @@ impl SnapshotBuilder {
     }
 
     /// Copies one chunk; or all the rest if little remains or `finish` is set, so that writers cannot keep adding to it.
-    /// `None` if the copy takes values from memory, which they may have begun to leave.
+    /// `None` if the machine has aborted the copy, or if that takes values from memory, which they may have begun to leave.
     fn copy_next_batch(&self, copy: &SnapshotCopyGuard<'_>, finish: bool) -> Option<SnapshotCopyBatch> {
         let mut state = self.shared.lock_write();
-        if copy.first_writable_file.is_none() && self.shared.uses_value_files() {
+        if state.machine.is_copy_aborted(copy.copy)
+            || (copy.first_writable_file.is_none() && self.shared.uses_value_files())
+        {
             return None;
         }
         let mut batch =
@@ -185,7 +187,7 @@ impl SnapshotBuilder {
             match self.copy_machine(&slot, None).await {
                 Ok(Some(made)) => return Ok(made),
                 Ok(None) => {
-                    tracing::info!(%group, "snapshot given up: the leader sends one, or values now move to files")
+                    tracing::info!(%group, "snapshot given up: the leader sends one, memory is short, or values now move to files")
                 }
                 Err(error) if error.is_full() => {
                     drop(slot);
@@ -198,7 +200,7 @@ impl SnapshotBuilder {
     }
 
     /// Copies the machine; `None` if an incoming snapshot preempted the copy, value files were enabled meanwhile, or the
-    /// machine went past `only_at`.
+    /// machine aborted the copy or went past `only_at`.
     async fn copy_machine(
         &self,
         slot: &SnapshotBuildGuard,

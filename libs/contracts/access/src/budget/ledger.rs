@@ -102,6 +102,11 @@ struct AccountLoad {
 }
 
 impl Ledger {
+    /// The capacity at which a class can hold the largest request of each protocol.
+    pub(super) fn capacity_min() -> usize {
+        LARGE_REQUEST_BYTES / (GUARANTEE_DIVISOR - (CLASSES - 1)) * GUARANTEE_DIVISOR
+    }
+
     pub(super) fn with_classes(capacity: usize) -> Self {
         let ledger = Self { capacity, has_classes: true, ..Self::default() };
         Self { large_request_units: ledger.class_max().min(LARGE_REQUEST_BYTES), ..ledger }
@@ -283,7 +288,7 @@ impl Ledger {
         self.class_max() / 4 * 3
     }
 
-    fn guarantee(&self) -> usize {
+    pub(super) fn guarantee(&self) -> usize {
         if self.has_classes { self.capacity / GUARANTEE_DIVISOR } else { 0 }
     }
 

@@ -13,9 +13,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// Requests may take this fraction of the node's memory limit.
 const LIMIT_DIVISOR: usize = 3;
 
-/// The largest request of each protocol must fit, however small the node is.
-const CAPACITY_MIN: usize = 64 << 20;
-
 /// No more is needed to keep the CPUs and the network busy.
 const CAPACITY_MAX: usize = u32::MAX as usize;
 
@@ -57,7 +54,7 @@ impl RequestMemory {
     /// The budget of a node that may use `limit_bytes` in all.
     pub fn for_limit(limit_bytes: u64) -> Self {
         let limit = usize::try_from(limit_bytes).unwrap_or(usize::MAX);
-        let capacity = (limit / LIMIT_DIVISOR).clamp(CAPACITY_MIN, CAPACITY_MAX);
+        let capacity = (limit / LIMIT_DIVISOR).clamp(Ledger::capacity_min(), CAPACITY_MAX);
         Self { cache_bytes_max: limit / CACHE_DIVISOR, ..Self::with_capacity(capacity) }
     }
 
@@ -128,6 +125,12 @@ impl RequestMemory {
     /// The present size of the budget, in bytes.
     pub fn capacity(&self) -> usize {
         self.budget.lock_ledger().capacity()
+    }
+
+    /// The part of that which each class is guaranteed.
+    #[doc(hidden)]
+    pub fn guaranteed_bytes(&self) -> usize {
+        self.budget.lock_ledger().guarantee()
     }
 
     /// How many bytes are reserved.

@@ -1,0 +1,20 @@
+//! Bounds the memory in which snapshots, backups and moves remember their pending changes.
+//!
+//! No delete can be refused, and one command may delete a whole tree. So the copies give way: at the change that exceeds their room, the
+//! machine aborts them all, and their callers begin again. Copies are not replicated, so each replica decides alone.
+
+use super::state::KvMachine;
+
+impl KvMachine {
+    /// The memory of the changes that its copies have yet to emit.
+    #[doc(hidden)]
+    pub fn pending_change_bytes(&self) -> u64 {
+        self.copies.allocated_bytes() as u64
+    }
+
+    /// Lets that grow by `bytes` until the next call. Returns whether copies were aborted since the last one.
+    #[doc(hidden)]
+    pub fn renew_copy_room(&self, bytes: u64) -> bool {
+        self.copies.renew_room(usize::try_from(bytes).unwrap_or(usize::MAX))
+    }
+}
