@@ -2,7 +2,7 @@
 
 use crate::agent_lookup::{find_service, visible_instances};
 use crate::caller::CallerMachine;
-use crate::health::filter_rows;
+use crate::listing::{encode_pages, filter_rows};
 use crate::query::ConsulQueryParams;
 use crate::response::ConsulApiError;
 use crate::rows::{
@@ -16,9 +16,9 @@ use axum::extract::Path;
 use axum::http::header::ACCEPT;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
-use client::TopologyNode;
+use client::{Error, TopologyNode};
 use serde_json::{Value, json};
-use service_host::{HttpPeer, ListenerRoutes};
+use service_host::{HttpPeer, JsonListing, ListenerRoutes, ReservedBody, count_scans, summarize_pages};
 use service_registry_engine::{HealthStatus, InstanceWithHealth, RegistrySnapshot, without_brackets};
 
 /// The Consul version that this API imitates.
@@ -75,7 +75,7 @@ fn health_response(
     params: &ConsulQueryParams,
     headers: &HeaderMap,
     worst: Option<AggregatedHealthStatus>,
-    body: Value,
+    body: Response,
 ) -> Response {
     let code = match worst {
         None => StatusCode::NOT_FOUND,
@@ -92,7 +92,7 @@ fn health_response(
             (code, worst.unwrap_or(AggregatedHealthStatus::Checked(HealthStatus::Critical)).status_text())
                 .into_response()
         }
-        false => (code, Json(body)).into_response(),
+        false => (code, body).into_response(),
     }
 }
 
@@ -103,12 +103,36 @@ async fn health_by_name(
     params: ConsulQueryParams,
     headers: HeaderMap,
 ) -> Result<Response, ConsulApiError> {
-    let known = state.read_registry(RegistryQueryScope::Service(&name)).await?;
-    let (statuses, rows): (Vec<_>, Vec<_>) = visible_instances(&known.programs, &caller)
-        .into_iter()
-        .map(|program| aggregate_health(program, &known))
-        .unzip();
-    Ok(health_response(&params, &headers, statuses.into_iter().max(), rows.into()))
+    let aggregate = move |known: RegistrySnapshot| {
+        let visible = visible_instances(&known.programs, &caller).into_iter();
+        let (statuses, rows): (Vec<_>, Vec<_>) =
+            visible.map(|program| aggregate_health(program, &known)).unzip();
+        (statuses.into_iter().max(), rows)
+    };
+    let (known, memory) =
+        count_scans(&state.reads, state.read_registry(RegistryQueryScope::Service(&name))).await;
+    match known.map_err(ConsulApiError::from) {
+        Err(error) if error.lacks_memory() => drop(memory),
+        known => {
+            let (worst, rows) = aggregate(known?);
+            return Ok(ReservedBody::attach(
+                health_response(&params, &headers, worst, Json(rows).into_response()),
+                memory,
+            ));
+        }
+    }
+    // The status precedes the rows, so it takes a pass of its own.
+    let (source, mut worst) = (state.cluster_source(), None::<AggregatedHealthStatus>);
+    let mut add_page = |page: RegistrySnapshot| {
+        worst = worst.max(aggregate(page).0);
+        Ok::<_, Error>(0)
+    };
+    summarize_pages(&state.reads, source.instance_pages(Some(&name)), &mut add_page).await.map(drop)?;
+    let rows = encode_pages(source.instance_pages(Some(&name)), move |page| {
+        Ok(aggregate(page).1.iter().map(Value::to_string).collect())
+    });
+    let body = JsonListing::array(rows).respond(&state.reads).await?;
+    Ok(health_response(&params, &headers, worst, body))
 }
 
 async fn health_by_id(
@@ -119,16 +143,15 @@ async fn health_by_id(
     headers: HeaderMap,
 ) -> Result<Response, ConsulApiError> {
     let mut found = None;
-    if let Some(InstanceWithHealth { instance, .. }) = find_service(&state, &caller, &id).await? {
-        let known = state.read_registry(RegistryQueryScope::Service(&instance.service)).await?;
-        let program = known.programs.iter().find(|program| program.instance.instance == instance.instance);
-        found = program.map(|program| aggregate_health(program, &known));
+    if let Some(program) = find_service(&state, &caller, &id).await? {
+        let known = state.cluster_source().read_machines(&[program.machine_name()]).await?;
+        found = Some(aggregate_health(&program, &known));
     }
     let (status, row) = found.unzip();
     let row = row.unwrap_or_else(
         || json!({"AggregatedStatus": HealthStatus::Critical, "Service": null, "Checks": null}),
     );
-    Ok(health_response(&params, &headers, status, row))
+    Ok(health_response(&params, &headers, status, Json(row).into_response()))
 }
 
 /// The cluster's nodes, as serf would show them.
@@ -139,7 +162,7 @@ async fn list_members(
     if params.get("segment") != Some("_all") {
         params.reject_unsupported(&["segment"])?;
     }
-    let known = state.read_registry(RegistryQueryScope::All).await?;
+    let known = state.cluster_source().read_checkers().await?;
     let suffix = if params.is_flag_set("wan") { format!(".{DATACENTER}") } else { String::new() };
     let nodes = state.host.nodes().await?;
     Ok(Json(filter_rows(&params, nodes.iter().map(|node| member_row(node, &known, &suffix)))?))
@@ -156,12 +179,14 @@ fn member_row(node: &TopologyNode, known: &RegistrySnapshot, suffix: &str) -> Va
 }
 
 async fn agent_self(state: ConsulApiState, visitor: HttpPeer) -> Result<Json<Value>, ConsulApiError> {
-    let known = state.read_registry(RegistryQueryScope::All).await?;
-    let checks = known
-        .programs
-        .iter()
-        .filter(|program| consul_node_name(program) == NODE)
-        .map(|program| program.checks.len());
+    let (source, mut checks) = (state.cluster_source(), 0_usize);
+    let mut count = |page: RegistrySnapshot| {
+        let own = page.programs.iter().filter(|program| consul_node_name(program) == NODE);
+        checks += own.map(|program| program.checks.len()).sum::<usize>();
+        Ok::<_, Error>(0)
+    };
+    summarize_pages(&state.reads, source.instance_pages(None), &mut count).await.map(drop)?;
+    let known = source.read_checkers().await?;
     let own = state.host.listed().await?;
     let shown = node_row(NODE, &known, visitor.local.ip());
     Ok(Json(json!({
@@ -170,7 +195,7 @@ async fn agent_self(state: ConsulApiState, visitor: HttpPeer) -> Result<Json<Val
             "Server": true, "Revision": "flotilla", "Version": VERSION,
         },
         "Member": own.map(|node| member_row(&node, &known, "")),
-        "Stats": {"agent": {"checks": checks.sum::<usize>().to_string()},
+        "Stats": {"agent": {"checks": checks.to_string()},
             "consul": {"leader_addr": leader_address(&state).await?, "server": "true"}},
         "Coord": {}, "DebugConfig": {}, "Meta": {}, "xDS": {},
     })))

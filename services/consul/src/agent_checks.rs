@@ -1,21 +1,22 @@
 //! `/v1/agent/check` and maintenance. A check without a service belongs to the caller's machine.
 
-use crate::agent_lookup::{cached_check, find_check, find_service, visible_instances, visible_machines};
+use crate::agent_lookup::{
+    cached_check, find_check, find_service, instance_rank, list_agent_entries, visible_instances,
+    visible_machines,
+};
 use crate::caller::{CALLER, CallerMachine, is_agent_entry};
 use crate::check_definition::{parse_agent_check, parse_status};
 use crate::check_owner::CheckOwner;
-use crate::health::{filter_rows, parse_bool_param};
+use crate::health::parse_bool_param;
 use crate::json_fields::JsonBodyFields;
 use crate::query::ConsulQueryParams;
 use crate::response::ConsulApiError;
-use crate::rows::{
-    NODE, NODE_MAINTENANCE, SERF_CHECK_ID, STATIC_TTL_MS, check_row, index_rows_by, instance_check_rows,
-};
-use crate::state::{ConsulApiState, RegistryQueryScope};
-use axum::Json;
+use crate::rows::{NODE, NODE_MAINTENANCE, SERF_CHECK_ID, STATIC_TTL_MS, check_row, instance_check_rows};
+use crate::state::ConsulApiState;
 use axum::body::Bytes;
 use axum::extract::Path;
-use serde_json::{Value, json};
+use axum::response::Response;
+use serde_json::json;
 use service_host::ListenerRoutes;
 use service_registry_engine::{Check, CheckResult, CheckSubject, CheckWithInitialResult, HealthStatus};
 
@@ -120,15 +121,17 @@ async fn list_checks(
     state: ConsulApiState,
     caller: CallerMachine,
     params: ConsulQueryParams,
-) -> Result<Json<Value>, ConsulApiError> {
-    let known = state.read_registry(RegistryQueryScope::All).await?;
-    let of_services = visible_instances(&known.programs, &caller).into_iter().flat_map(instance_check_rows);
-    let of_node = visible_machines(&known, &caller)
-        .into_iter()
-        .map(|(_, id, checked)| check_row(NODE, id, None, checked));
-    // Among checks with the same ID the last one wins, which is the one that the caller means.
-    let rows = index_rows_by("CheckID", of_services.chain(of_node)).into_iter().map(|(_, row)| row);
-    Ok(Json(index_rows_by("CheckID", filter_rows(&params, rows)?).into()))
+) -> Result<Response, ConsulApiError> {
+    list_agent_entries(&state, &caller, params, "CheckID", |known, caller| {
+        let mut rows = Vec::new();
+        for program in visible_instances(&known.programs, caller) {
+            rows.extend(instance_check_rows(program).map(|row| (instance_rank(program, caller), row)));
+        }
+        let of_node = visible_machines(known, caller).into_iter();
+        rows.extend(of_node.map(|(_, id, checked)| (u8::MAX, check_row(NODE, id, None, checked))));
+        rows
+    })
+    .await
 }
 
 async fn register_check(

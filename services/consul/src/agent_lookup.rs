@@ -6,13 +6,22 @@
 
 use crate::caller::{CallerMachine, is_agent_entry};
 use crate::check_owner::CheckOwner;
-use crate::rows::{NODE, consul_node_name, consul_service_id, is_maintenance, qualified_instance_name};
+use crate::listing::{ObjectListing, RankedMembers, filter_rows, machine_page};
+use crate::query::ConsulQueryParams;
+use crate::response::ConsulApiError;
+use crate::rows::{
+    NODE, consul_node_name, consul_service_id, index_rows_by, is_maintenance, qualified_instance_name,
+};
 use crate::state::{ConsulApiState, RegistryQueryScope};
+use axum::response::Response;
 use client::Error;
 use common::btree::CollectBTree;
 use common::sort::SortIndirect;
+use futures_util::StreamExt;
+use serde_json::Value;
+use service_host::summarize_pages;
 use service_registry_engine::{
-    CheckId, CheckWithResult, InstanceWithHealth, RegistryCache, RegistrySnapshot,
+    CheckId, CheckWithResult, InstanceWithHealth, RegistryCache, RegistrySnapshot, RegistrySource,
 };
 
 /// The field that marks an instance whose ID several machines have registered.
@@ -39,14 +48,44 @@ pub(crate) fn visible_instances<'a>(
     let is_visible =
         |program: &&InstanceWithHealth| [NODE, &caller.node].contains(&consul_node_name(program));
     let mut visible: Vec<&InstanceWithHealth> = programs.iter().filter(is_visible).collect();
-    visible.sort_indirect_by_key(|program| {
-        (
-            caller.owns_entry(&program.more),
-            is_agent_entry(&program.more),
-            program.instance.instance != consul_service_id(program),
-        )
-    });
+    visible.sort_indirect_by_key(|program| instance_rank(program, caller));
     visible
+}
+
+/// Of the instances with one ID, the caller means that of the highest rank.
+pub(crate) fn instance_rank(program: &InstanceWithHealth, caller: &CallerMachine) -> u8 {
+    4 * u8::from(caller.owns_entry(&program.more))
+        + 2 * u8::from(is_agent_entry(&program.more))
+        + u8::from(program.instance.instance != consul_service_id(program))
+}
+
+/// Responds with the agent's services or checks, as an object. `members_of` returns them in ascending rank.
+pub(crate) async fn list_agent_entries(
+    state: &ConsulApiState,
+    caller: &CallerMachine,
+    params: ConsulQueryParams,
+    name_field: &'static str,
+    members_of: fn(&RegistrySnapshot, &CallerMachine) -> Vec<(u8, Value)>,
+) -> Result<Response, ConsulApiError> {
+    let params = &params.only_filter();
+    let encode_whole = |known: &RegistrySnapshot| {
+        let rows = index_rows_by(name_field, members_of(known, caller).into_iter().map(|(_, row)| row));
+        filter_rows(params, rows.into_iter().map(|(_, row)| row))
+            .map(|rows| Value::from(index_rows_by(name_field, rows)).to_string())
+    };
+    let read = |source: RegistrySource| async move {
+        let (machines, caller) = (vec![NODE.to_owned(), caller.node.clone()], caller.clone());
+        let members_of =
+            Box::new(move |page: &RegistrySnapshot| -> RankedMembers { Ok(members_of(page, &caller)) });
+        let pages = || machine_page(&source, machines.clone()).chain(source.instance_pages(None)).boxed();
+        ObjectListing { params, name_field, start: "{", end: "}", members_of }
+            .read(&state.reads, &pages)
+            .await
+    };
+    let (of, viewpoint) = (RegistryQueryScope::All, Some(caller.node.as_str()));
+    let response =
+        state.query_registry(params, of, viewpoint, &encode_whole, &|source| Box::pin(read(source))).await?;
+    Ok(response.without_index())
 }
 
 /// The instances with this ID that the agent shows to `caller`, from a possibly stale catalogue.
@@ -79,7 +118,17 @@ pub(crate) async fn find_service(
     {
         return Ok(Some(found));
     }
-    Ok(choose(&state.read_registry(RegistryQueryScope::All).await?.programs))
+    let mut best: Option<InstanceWithHealth> = None;
+    let mut search = |page: RegistrySnapshot| {
+        best = choose(&Vec::from_iter(best.take().into_iter().chain(page.programs)));
+        Ok::<_, Error>(0)
+    };
+    summarize_pages(&state.reads, state.cluster_source().registration_pages(), &mut search)
+        .await
+        .map(drop)?;
+    let Some(InstanceWithHealth { instance, .. }) = best else { return Ok(None) };
+    let found = state.registry.instance_with_health(&instance.service, &instance.instance).await?;
+    Ok(choose(found.as_slice()))
 }
 
 /// The check with this ID in a possibly stale catalogue.

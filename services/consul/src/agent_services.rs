@@ -1,20 +1,21 @@
 //! `/v1/agent/service`: registering, reading and deregistering services.
 
 use crate::agent_checks::{remove_duplicate_checks, set_maintenance};
-use crate::agent_lookup::{SHARED, cached_services, find_service, visible_instances};
+use crate::agent_lookup::{
+    SHARED, cached_services, find_service, instance_rank, list_agent_entries, visible_instances,
+};
 use crate::caller::{CALLER, CallerMachine, is_agent_entry};
 use crate::check_definition::{parse_service_checks, take_checks};
 use crate::check_owner::CheckOwner;
-use crate::health::{filter_rows, parse_bool_param};
+use crate::health::parse_bool_param;
 use crate::json_fields::JsonBodyFields;
 use crate::query::{ConsulQueryParams, hash_and_encode};
 use crate::response::ConsulApiError;
 use crate::rows::{
-    AT_NODE, ID, MAINTENANCE, NODE, agent_service_row, has_node_and_id, index_rows_by,
-    qualified_instance_name,
+    AT_NODE, ID, MAINTENANCE, NODE, agent_service_row, has_node_and_id, qualified_instance_name,
 };
 use crate::service_definition::parse_registration;
-use crate::state::{ConsulApiState, RegistryQueryScope};
+use crate::state::ConsulApiState;
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::Path;
@@ -218,11 +219,12 @@ async fn list_services(
     state: ConsulApiState,
     caller: CallerMachine,
     params: ConsulQueryParams,
-) -> Result<Json<Value>, ConsulApiError> {
-    let known = state.read_registry(RegistryQueryScope::All).await?;
-    let rows =
-        index_rows_by("ID", visible_instances(&known.programs, &caller).into_iter().map(agent_service_row));
-    Ok(Json(json!(index_rows_by("ID", filter_rows(&params, rows.into_iter().map(|(_, row)| row))?))))
+) -> Result<Response, ConsulApiError> {
+    list_agent_entries(&state, &caller, params, "ID", |known, caller| {
+        let visible = visible_instances(&known.programs, caller).into_iter();
+        visible.map(|program| (instance_rank(program, caller), agent_service_row(program))).collect()
+    })
+    .await
 }
 
 /// One service. With `hash` the request blocks until the service's `ContentHash` differs.

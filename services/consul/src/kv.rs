@@ -105,7 +105,11 @@ async fn execute_single_op(
     state: &ConsulApiState,
     operation: KvOperation,
 ) -> Result<Json<bool>, ConsulApiError> {
-    match execute_transaction(&state.kv_client(), &state.retries, &[operation]).await?.errors.pop() {
+    match execute_transaction(&state.kv_client(), &state.retries, &[operation], usize::MAX)
+        .await?
+        .errors
+        .pop()
+    {
         None => Ok(Json(true)),
         Some((_, KvOpError::Conflict(_))) => Ok(Json(false)),
         Some((_, KvOpError::Invalid(why))) => Err(ConsulApiError::internal(why)),

@@ -1,12 +1,12 @@
 //! A Consul transaction's view of the keys: its reads from the cluster, overlaid with its own writes.
 
-use crate::kv_entry::{ConsulKvEntry, KvMetadata, REMOVALS, get_entry, list_entries, storage_key};
+use crate::kv_entry::{ConsulKvEntry, KvMetadata, REMOVALS, decode_record, get_entry, storage_key};
 use crate::locks::{held_lock_key, is_delay_over, lock_delay_key};
 use crate::response::ConsulApiError;
 use crate::session_record::{LockReleasePolicy, get_session, session_key};
 use axum::http::StatusCode;
 use bytes::Bytes;
-use client::{Client, Transaction, Value, WritePrecondition};
+use client::{Client, Range, Transaction, Value, WritePrecondition, meter_kept_bytes};
 use std::collections::BTreeMap;
 
 /// Creating any key writes this one. The store has no range conditions, so a transaction that lists a tree depends on it.
@@ -23,17 +23,26 @@ pub(crate) struct TxnKeyOverlay<'a> {
     sessions: BTreeMap<String, LockReleasePolicy>,
     /// Conditions on the reads outside `slots`, by storage key.
     conditions: BTreeMap<String, WritePrecondition>,
+    /// How many more bytes of values it may keep; `None` once it drops them.
+    value_bytes_left: Option<usize>,
 }
 
 struct TxnKeyState {
     stored: Option<ConsulKvEntry>,
     /// Equal to `stored` until an operation changes it; then `None` or [unstored](ConsulKvEntry::new_unstored).
     current: Option<ConsulKvEntry>,
+    is_value_dropped: bool,
 }
 
 impl<'a> TxnKeyOverlay<'a> {
-    pub(crate) fn new(keys: &'a Client) -> Self {
-        Self { keys, slots: BTreeMap::new(), sessions: BTreeMap::new(), conditions: BTreeMap::new() }
+    pub(crate) fn new(keys: &'a Client, value_bytes_max: usize) -> Self {
+        Self {
+            keys,
+            slots: BTreeMap::new(),
+            sessions: BTreeMap::new(),
+            conditions: BTreeMap::new(),
+            value_bytes_left: Some(value_bytes_max),
+        }
     }
 
     pub(crate) fn kv_client(&self) -> &'a Client {
@@ -43,8 +52,7 @@ impl<'a> TxnKeyOverlay<'a> {
     pub(crate) async fn get(&mut self, key: &str) -> Result<Option<ConsulKvEntry>, ConsulApiError> {
         if !self.slots.contains_key(key) {
             let stored = get_entry(self.keys, key).await?;
-            client::meter_kept_bytes(stored.as_ref().map_or(0, |entry| entry.value.len())).await?;
-            self.track_read(key.to_owned(), stored)?;
+            meter_kept_bytes(self.track_read(key.to_owned(), stored)?).await?;
         }
         Ok(self.slots[key].current.clone())
     }
@@ -55,20 +63,45 @@ impl<'a> TxnKeyOverlay<'a> {
         prefix: &str,
     ) -> Result<Vec<(String, ConsulKvEntry)>, ConsulApiError> {
         self.read_guarded(CREATIONS.to_owned()).await?;
-        for (key, entry) in list_entries(self.keys, prefix, KEYS_MAX + 1).await? {
-            self.track_read(key, Some(entry))?;
+        let mut scan = self.keys.scan(Range::prefix(storage_key(prefix)));
+        while let Some(page) = scan.next_page().await? {
+            let mut bytes = 0;
+            for record in page.records {
+                let (key, entry) = decode_record(record)?;
+                bytes += self.track_read(key, Some(entry))?;
+            }
+            meter_kept_bytes(bytes).await?;
         }
         let below = self.slots.iter().filter(|(key, _)| key.starts_with(prefix));
         Ok(below.filter_map(|(key, slot)| Some((key.clone(), slot.current.clone()?))).collect())
     }
 
-    fn track_read(&mut self, key: String, stored: Option<ConsulKvEntry>) -> Result<(), ConsulApiError> {
-        self.slots.entry(key).or_insert_with(|| TxnKeyState { current: stored.clone(), stored });
+    /// Whether the entry of `key` lacks its value.
+    pub(crate) fn is_value_dropped(&self, key: &str) -> bool {
+        self.slots.get(key).is_some_and(|slot| slot.is_value_dropped)
+    }
+
+    /// Returns how many bytes of the value it keeps.
+    fn track_read(
+        &mut self,
+        key: String,
+        mut stored: Option<ConsulKvEntry>,
+    ) -> Result<usize, ConsulApiError> {
+        if self.slots.contains_key(&key) {
+            return Ok(0);
+        }
+        let bytes = stored.as_ref().map_or(0, |entry| entry.value.len());
+        self.value_bytes_left = self.value_bytes_left.and_then(|left| left.checked_sub(bytes));
+        let is_value_dropped = self.value_bytes_left.is_none() && bytes > 0;
+        if let Some(entry) = stored.as_mut().filter(|_| is_value_dropped) {
+            entry.value = Bytes::new();
+        }
+        self.slots.insert(key, TxnKeyState { current: stored.clone(), stored, is_value_dropped });
         if self.slots.len() > KEYS_MAX {
             let why = format!("a transaction reads or writes at most {KEYS_MAX} keys, its trees included");
             return Err(ConsulApiError::new(StatusCode::PAYLOAD_TOO_LARGE, why));
         }
-        Ok(())
+        Ok(if is_value_dropped { 0 } else { bytes })
     }
 
     /// Sets a key that was read. As in Consul, a write that changes nothing keeps the key's index.
@@ -147,7 +180,7 @@ impl<'a> TxnKeyOverlay<'a> {
         &self,
         mut write: Transaction,
         key: &str,
-        TxnKeyState { stored, current }: &TxnKeyState,
+        TxnKeyState { stored, current, .. }: &TxnKeyState,
     ) -> Transaction {
         let [before, after] = [stored, current].map(|entry| entry.as_ref()?.metadata.session.as_deref());
         if let Some(id) = before.filter(|_| before != after) {

@@ -5,7 +5,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use client::{
-    Client, Error, Range, Record, Revision, Transaction, TransactionCommitResult, Version, WritePrecondition,
+    Client, Error, Record, Revision, Transaction, TransactionCommitResult, Version, WritePrecondition,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -109,16 +109,6 @@ pub(crate) fn storage_key(key: &str) -> String {
 pub(crate) async fn get_entry(keys: &Client, key: &str) -> Result<Option<ConsulKvEntry>, ConsulApiError> {
     let found = keys.get(storage_key(key)).await?;
     found.map(|found| ConsulKvEntry::decode(&found.bytes, found.version, found.revision)).transpose()
-}
-
-/// The first `limit` keys that start with `prefix`.
-pub(crate) async fn list_entries(
-    keys: &Client,
-    prefix: &str,
-    limit: usize,
-) -> Result<Vec<(String, ConsulKvEntry)>, ConsulApiError> {
-    let records = keys.scan(Range::prefix(storage_key(prefix))).collect(limit).await?;
-    records.into_iter().map(decode_record).collect()
 }
 
 pub(crate) fn decode_record(

@@ -62,6 +62,8 @@ pub(crate) enum KvOpError {
 pub(crate) struct KvOpResult {
     pub(crate) key: String,
     pub(crate) entry: ConsulKvEntry,
+    /// Whether the reply needs a value that was dropped.
+    pub(crate) lacks_value: bool,
 }
 
 /// The result of a list of operations. If there are errors, nothing was written.
@@ -86,18 +88,19 @@ impl From<ConsulApiError> for KvOpAbortReason {
     }
 }
 
-/// Applies all operations or none.
+/// Applies all operations or none. Values beyond `value_bytes_max` are dropped, so the operations must not compare them.
 pub(crate) async fn execute_transaction<'a>(
     keys: &'a Client,
     retries: &ConflictRetryLocks,
     operations: &[KvOperation],
+    value_bytes_max: usize,
 ) -> Result<KvTxnOutcome<'a>, ConsulApiError> {
     // After a commit with an unknown outcome, other operations would mistake their own write for a conflict.
     let is_idempotent =
         matches!(operations, [KvOperation { verb: KvVerb::Set | KvVerb::Delete | KvVerb::Lock, .. }]);
     let (deadline, mut turn) = (Instant::now() + CONTENTION_TIMEOUT, None);
     loop {
-        if let Some(outcome) = try_operations(keys, operations).await? {
+        if let Some(outcome) = try_operations(keys, operations, value_bytes_max).await? {
             let commit = match (outcome.errors.is_empty(), operations.len()) {
                 (true, _) => outcome.draft.commit_txn(),
                 (false, 1) => None,
@@ -125,9 +128,13 @@ pub(crate) async fn execute_transaction<'a>(
 async fn try_operations<'a>(
     keys: &'a Client,
     operations: &[KvOperation],
+    value_bytes_max: usize,
 ) -> Result<Option<KvTxnOutcome<'a>>, ConsulApiError> {
-    let mut outcome =
-        KvTxnOutcome { results: Vec::new(), errors: Vec::new(), draft: TxnKeyOverlay::new(keys) };
+    let mut outcome = KvTxnOutcome {
+        results: Vec::new(),
+        errors: Vec::new(),
+        draft: TxnKeyOverlay::new(keys, value_bytes_max),
+    };
     for (position, operation) in operations.iter().enumerate() {
         match operation.apply_to_draft(&mut outcome.draft).await {
             Ok(results) => outcome.results.extend(results),
@@ -150,7 +157,10 @@ impl KvOperation {
             if self.verb == KvVerb::DeleteTree {
                 tree.drain(..).for_each(|(key, _)| draft.delete(&key));
             }
-            return Ok(tree.into_iter().map(|(key, entry)| KvOpResult { key, entry }).collect());
+            return Ok(tree
+                .into_iter()
+                .map(|(key, entry)| KvOpResult { lacks_value: draft.is_value_dropped(&key), key, entry })
+                .collect());
         }
         if key.is_empty() {
             return Err(KvOpAbortReason::Failed(KvOpError::Invalid("Must provide key".to_owned())));
@@ -164,11 +174,12 @@ impl KvOperation {
             return Err(KvOpAbortReason::Retry);
         }
         let mut entry = self.apply_to(found, draft).await?;
-        if let Some(entry) = entry.as_mut().filter(|_| !matches!(self.verb, KvVerb::Get | KvVerb::GetOrEmpty))
-        {
+        let returns_value = matches!(self.verb, KvVerb::Get | KvVerb::GetOrEmpty);
+        let lacks_value = returns_value && draft.is_value_dropped(key);
+        if let Some(entry) = entry.as_mut().filter(|_| !returns_value) {
             entry.value = Bytes::new();
         }
-        Ok(Vec::from_iter(entry.map(|entry| KvOpResult { key: key.clone(), entry })))
+        Ok(Vec::from_iter(entry.map(|entry| KvOpResult { key: key.clone(), entry, lacks_value })))
     }
 
     /// Applies a verb for one key, and returns the entry for the reply.

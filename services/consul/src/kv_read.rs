@@ -11,11 +11,10 @@ use axum::body::{Body, Bytes};
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::response::{IntoResponse, Response};
-use client::{Client, Consistency, Error, PAGE_BYTES, Page, Range, meter_kept_bytes};
-use futures_util::stream::{BoxStream, try_unfold};
+use client::{Client, Consistency, PAGE_BYTES, Page, Range, meter_kept_bytes};
 use futures_util::{StreamExt, TryStreamExt};
 use serde_json::Value;
-use service_host::{Host, MemoryAccount, client_rejection};
+use service_host::{Host, JsonListing, MemoryAccount, PageStream};
 use std::time::Duration;
 
 /// How long each call of a stale read waits for the leader before the read tries any replica.
@@ -24,10 +23,7 @@ const LEADER_WAIT_MAX: Duration = Duration::from_secs(1);
 /// A listing is streamed if it exceeds this fraction of the node's memory for requests.
 pub(crate) const WHOLE_LISTING_DIVISOR: usize = 8;
 
-/// The memory of a streamed page while it is read and encoded.
-const STREAMED_PAGE_BYTES: usize = 4 * PAGE_BYTES as usize;
-
-type Pages = BoxStream<'static, Result<Page, Error>>;
+type Pages = PageStream<Page>;
 
 /// What a request reads.
 pub(crate) struct KvQuery<'a> {
@@ -55,7 +51,7 @@ enum KvBodyKind {
     Streamed,
 }
 
-/// Writes entries or their names as a JSON array, a page at a time.
+/// Encodes entries or their names, a page at a time.
 struct ListingEncoder {
     prefix_bytes: usize,
     /// `Some` lists only names, each up to the first separator that follows the prefix.
@@ -98,7 +94,7 @@ impl KvQuery<'_> {
             KvBodyKind::Json => (JSON_HEADERS, body).into_response(),
             KvBodyKind::Streamed => {
                 let pages = self.pages(&self.client(summary.has_leader)?);
-                (JSON_HEADERS, self.encoder().stream(pages, account.clone())).into_response()
+                (JSON_HEADERS, self.encoder().stream(pages, account)).into_response()
             }
         };
         Ok((index_headers(summary.index, summary.has_leader), response).into_response())
@@ -164,66 +160,52 @@ impl ListingEncoder {
     ) -> Result<(Option<u64>, Option<Vec<u8>>), ConsulApiError> {
         // The meter counts four copies, and a growing buffer takes two. It stays a page ahead, so that no page waits uncounted.
         meter_kept_bytes(PAGE_BYTES as usize / 2).await?;
-        let (mut revision, mut body) = (None, Some(Vec::new()));
+        let (mut revision, mut body) = (None, Some(vec![b'[']));
         while let Some(page) = pages.try_next().await? {
             revision = page.records.iter().map(|record| record.revision.0).max().max(revision);
             if let Some(body) = &mut body {
                 let before = body.len();
-                self.write_page(page, body)?;
+                for row in self.encode_page(page)? {
+                    body.extend((body.len() > 1).then_some(b','));
+                    body.extend_from_slice(row.as_bytes());
+                }
                 meter_kept_bytes((body.len() - before) / 2).await?;
             }
             body.take_if(|body| body.len() > bytes_max);
         }
+        if let Some(body) = &mut body {
+            body.push(b']');
+        }
         Ok((revision, body))
     }
 
-    /// A page that cannot be read breaks the response.
-    fn stream(self, pages: Pages, account: MemoryAccount) -> Body {
-        let frames = try_unfold(
-            (self, pages, account, false),
-            |(mut encoder, mut pages, account, has_ended)| async move {
-                if has_ended {
-                    return Ok::<_, ConsulApiError>(None);
-                }
-                let mut memory =
-                    account.reserve_without_deadline(STREAMED_PAGE_BYTES..=STREAMED_PAGE_BYTES).await;
-                let Some(page) = pages.try_next().await? else { return Ok(None) };
-                let (mut frame, is_last) = (Vec::new(), page.cursor.is_none());
-                encoder.write_page(page, &mut frame)?;
-                frame.shrink_to_fit();
-                memory.shrink_to(frame.len());
-                memory.grow(frame.len() - memory.units()).await.map_err(client_rejection)?;
-                Ok(Some((Bytes::from_owner(memory.attach_to(frame)), (encoder, pages, account, is_last))))
-            },
-        );
-        Body::from_stream(frames.map_err(|error| error.to_string()))
+    fn stream(mut self, pages: Pages, account: &MemoryAccount) -> Body {
+        let rows = pages.map(move |page| self.encode_page(page?).map_err(ConsulApiError::into_page_error));
+        Body::from_stream(JsonListing::array(rows.boxed()).into_frames(account))
     }
 
-    fn write_page(&mut self, page: Page, out: &mut Vec<u8>) -> Result<(), ConsulApiError> {
+    fn encode_page(&mut self, page: Page) -> Result<Vec<String>, ConsulApiError> {
+        let mut rows = Vec::new();
         for record in page.records {
             let (name, entry) = decode_record(record)?;
-            self.write_entry(name, &entry, out);
+            rows.extend(self.encode_entry(name, &entry));
         }
-        if page.cursor.is_none() {
-            out.extend(self.last_name.is_none().then_some(b'['));
-            out.push(b']');
-        }
-        Ok(())
+        Ok(rows)
     }
 
-    fn write_entry(&mut self, mut name: String, entry: &ConsulKvEntry, out: &mut Vec<u8>) {
+    fn encode_entry(&mut self, mut name: String, entry: &ConsulKvEntry) -> Option<String> {
         if let Some(separator) = self.separator.as_deref().filter(|separator| !separator.is_empty())
             && let Some(at) = name[self.prefix_bytes..].find(separator)
         {
             name.truncate(self.prefix_bytes + at + separator.len());
         }
         let row = match self.separator {
-            Some(_) if self.last_name.as_ref() == Some(&name) => return,
+            Some(_) if self.last_name.as_ref() == Some(&name) => return None,
             Some(_) => Value::from(name.as_str()),
             None => entry.to_json_row(&name),
         };
-        out.push(if self.last_name.replace(name).is_some() { b',' } else { b'[' });
-        serde_json::to_writer(out, &row).expect("a value is always JSON");
+        self.last_name = Some(name);
+        Some(row.to_string())
     }
 }
 
@@ -237,7 +219,7 @@ mod tests {
 
     /// A page for each name, and an empty one.
     fn pages(names: &[&str]) -> Pages {
-        let value = Bytes::from(KvMetadata::default().encode_with_value(&[0; 30_000]));
+        let value = Bytes::from(KvMetadata::default().encode_with_value(&[0; 300_000]));
         let page = |name: &&str| {
             let key = Bytes::from(storage_key(name));
             let record = Record {
@@ -279,12 +261,12 @@ mod tests {
     /// A listing that exceeds the node's memory has the index of all its entries, and arrives whole.
     #[tokio::test]
     async fn a_large_listing_is_streamed() {
-        let (names, memory) = (["a", "b", "c", "d", "eee", "f"], RequestMemory::with_capacity(100_000));
-        assert_eq!(encoder("", None).collect(pages(&names), 50_000).await, Ok((Some(3), None)));
-        let body = encoder("", None).stream(pages(&names), memory.account("test", MemoryClass::Read));
+        let (names, memory) = (["a", "b", "c", "d", "eee", "f"], RequestMemory::with_capacity(1_000_000));
+        assert_eq!(encoder("", None).collect(pages(&names), 500_000).await, Ok((Some(3), None)));
+        let body = encoder("", None).stream(pages(&names), &memory.account("test", MemoryClass::Read));
         let (mut frames, mut json) = (body.into_data_stream(), Vec::new());
         while let Some(frame) = frames.try_next().await.unwrap() {
-            assert_eq!(memory.held_bytes(), frame.len());
+            assert_eq!(memory.held_bytes(), if frame == "]" { 0 } else { frame.len() });
             json.extend_from_slice(&frame);
         }
         let rows: Vec<Value> = serde_json::from_slice(&json).unwrap();

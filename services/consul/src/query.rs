@@ -55,6 +55,12 @@ impl ConsulQueryParams {
         self.0.iter().filter(|(name, _)| !matches!(name.as_str(), "index" | "wait" | "token")).collect()
     }
 
+    /// The parameters of an agent's list, which neither blocks nor is stale.
+    pub(crate) fn only_filter(mut self) -> Self {
+        self.0.retain(|(name, _)| name == "filter");
+        self
+    }
+
     /// Whether a flag parameter is set.
     pub(crate) fn is_flag_set(&self, name: &str) -> bool {
         self.get(name).is_some_and(|value| !matches!(value, "false" | "0"))

@@ -5,7 +5,7 @@ use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderName, StatusCode};
 use axum::response::{IntoResponse, Response};
-use client::{Error, ErrorClass};
+use client::{Code, Error, ErrorClass};
 use service_host::ReservedBody;
 use std::fmt;
 
@@ -26,9 +26,16 @@ pub(crate) struct BlockingQueryResponse {
     pub(crate) json: Body,
 }
 
+impl BlockingQueryResponse {
+    /// For the agent's routes, which do not block.
+    pub(crate) fn without_index(self) -> Response {
+        (JSON_HEADERS, Extension(ReservedBody), self.json).into_response()
+    }
+}
+
 impl IntoResponse for BlockingQueryResponse {
     fn into_response(self) -> Response {
-        (index_headers(self.index, true), JSON_HEADERS, Extension(ReservedBody), self.json).into_response()
+        (index_headers(self.index, true), self.without_index()).into_response()
     }
 }
 
@@ -52,8 +59,20 @@ pub(crate) struct ConsulApiError {
 }
 
 impl ConsulApiError {
-    pub(crate) fn is_too_large(&self) -> bool {
-        self.status == StatusCode::PAYLOAD_TOO_LARGE
+    /// Whether a read that failed with this error may succeed in pages. On a full node, a read that is too large gets 429.
+    pub(crate) fn lacks_memory(&self) -> bool {
+        matches!(self.status, StatusCode::PAYLOAD_TOO_LARGE | StatusCode::TOO_MANY_REQUESTS)
+    }
+
+    /// Ends the attempt to hold a whole listing.
+    pub(crate) fn must_be_streamed() -> Self {
+        Self::new(StatusCode::PAYLOAD_TOO_LARGE, "the listing must be streamed")
+    }
+
+    /// The same error for a page of a streamed listing.
+    pub(crate) fn into_page_error(self) -> Error {
+        let code = if self.status == StatusCode::BAD_REQUEST { Code::BadRequest } else { Code::Internal };
+        Error::Rejected { code, message: self.message }
     }
 
     pub(crate) fn new(status: StatusCode, why: impl Into<String>) -> Self {
@@ -120,6 +139,19 @@ impl IntoResponse for ConsulApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A read that fits an idle node but not a full one is repeated in pages.
+    #[tokio::test(start_paused = true)]
+    async fn a_full_node_reads_in_pages() {
+        let memory = service_host::RequestMemory::with_capacity(200 << 20);
+        memory.fit_into(0);
+        let refused = memory.account("test", service_host::MemoryClass::Read).reserve(100 << 20).await;
+        assert!(
+            refused.is_err_and(
+                |error| ConsulApiError::from(service_host::client_rejection(error)).lacks_memory()
+            )
+        );
+    }
 
     /// Each code keeps its status.
     #[test]

@@ -6,17 +6,20 @@ use crate::locks::EndedSessionLockReleaser;
 use crate::query::{ConsulQueryParams, compute_index, hash_json, next_change_count};
 use crate::response::{BlockingQueryResponse, ConsulApiError};
 use crate::rows::{NODE, SERF_CHECK_ID, format_uuid};
-use crate::session_record::{SESSIONS, get_session, list_session_records, session_key};
+use crate::session_record::{
+    SESSIONS, SessionRecord, decode_session, get_session, list_session_records, session_key,
+};
 use crate::session_request::CreateSessionRequest;
-use crate::session_stream::SessionListing;
 use crate::state::ConsulApiState;
 use axum::Json;
-use axum::body::{Body, Bytes};
+use axum::body::Bytes;
 use axum::extract::Path;
-use client::{Client, Error, LeaseId};
+use client::{Client, Error, LeaseId, Range};
+use futures_util::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};
-use service_host::ListenerRoutes;
+use service_host::{JsonListing, ListenerRoutes, MemoryAccount, scan_pages};
 use service_registry_engine::HealthStatus;
+use std::hash::{DefaultHasher, Hasher};
 use tokio::time::timeout_at;
 
 pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
@@ -112,7 +115,6 @@ async fn query_sessions(
         Some(id) => state.waiters.subscribe(session_key(id).as_bytes()),
         None => state.waiters.subscribe_to_prefix(SESSIONS.as_bytes()),
     };
-    let sessions = SessionListing { keys: keys.clone(), account: state.reads.clone(), node };
     let read = || async {
         let found = match id {
             Some(id) => Vec::from_iter(
@@ -120,17 +122,20 @@ async fn query_sessions(
             ),
             None => list_session_records(&keys).await?,
         };
-        Ok::<_, ConsulApiError>(hash_json(sessions.encode(&found)))
+        Ok::<_, ConsulApiError>(hash_json(format!(
+            "[{}]",
+            encode_sessions(&found, node.as_deref()).join(",")
+        )))
     };
     let (key, mut is_over) = (state.listing_key(params), false);
     let (index, listing) = loop {
         let listing = match state.listings.get(&key, &state.reads, &|| Box::pin(read())).await {
-            Err(error) if error.is_too_large() && id.is_none() => None,
+            Err(error) if error.lacks_memory() && id.is_none() => None,
             whole => Some(whole?),
         };
         let hash = match &listing {
             Some(listing) => listing.summary,
-            None => sessions.read_hash().await?,
+            None => hash_listing(stream_sessions(&keys, node.clone()), &state.reads).await?,
         };
         let Some(waiting) = waits.filter(|waiting| waiting.has_seen(hash)) else {
             let count = *state.catalogue.changes().borrow();
@@ -144,8 +149,35 @@ async fn query_sessions(
     };
     Ok(match listing {
         Some(listing) => state.respond_with(index, listing).await,
-        None => BlockingQueryResponse { index, json: Body::from_stream(sessions.frames()) },
+        None => BlockingQueryResponse {
+            index,
+            json: stream_sessions(&keys, node.clone()).into_body(&state.reads).await?,
+        },
     })
+}
+
+/// The rows of the sessions of `node`, or of all.
+fn encode_sessions(sessions: &[(String, SessionRecord, u64)], node: Option<&str>) -> Vec<String> {
+    let listed = sessions
+        .iter()
+        .filter(|(_, session, _)| node.is_none_or(|node| session.node.eq_ignore_ascii_case(node)));
+    listed.map(|(id, session, revision)| session.to_json_row(id, *revision).to_string()).collect()
+}
+
+fn stream_sessions(keys: &Client, node: Option<String>) -> JsonListing {
+    let rows = scan_pages(keys, Range::prefix(SESSIONS)).map_ok(move |records| {
+        encode_sessions(&Vec::from_iter(records.into_iter().filter_map(decode_session)), node.as_deref())
+    });
+    JsonListing::array(rows.boxed())
+}
+
+/// The index precedes the rows, so it takes a pass of its own.
+async fn hash_listing(listing: JsonListing, account: &MemoryAccount) -> Result<u64, Error> {
+    let (mut frames, mut hasher) = (listing.into_frames(account), DefaultHasher::new());
+    while let Some(frame) = frames.try_next().await? {
+        hasher.write(&frame);
+    }
+    Ok(hash_json(hasher.finish().to_string()).0)
 }
 
 async fn session_info(

@@ -1,20 +1,20 @@
 //! State shared by all request handlers: the registry, its local cache, the keys and the blocking queries.
 
 use crate::check_owner::CheckOwner;
-use crate::kv_read::KvReadSummary;
+use crate::kv_read::{KvReadSummary, WHOLE_LISTING_DIVISOR};
 use crate::query::{BlockingQuery, ConsulQueryParams, compute_index, hash_json, next_change_count};
 use crate::response::{BlockingQueryResponse, ConsulApiError};
 use crate::retry_queues::ConflictRetryLocks;
-use axum::body::Body;
 use axum::extract::FromRequestParts;
 use axum::http::Uri;
 use axum::http::request::Parts;
-use client::{Client, Error, WatchTarget};
-use serde_json::Value;
-use service_host::{BudgetHolder, Host, HttpPeer, MemoryAccount, MemoryClass};
+use client::{Client, Error, WatchTarget, meter_kept_bytes};
+use futures_util::TryStreamExt;
+use futures_util::future::BoxFuture;
+use service_host::{BudgetHolder, Host, HttpPeer, JsonListing, MemoryAccount, MemoryClass};
 use service_registry_engine::{
-    InstanceEncoder, InstanceGrouping, InstanceWithHealth, Listing, ListingRead, MirrorCursor, Registry,
-    RegistryCache, RegistrySnapshot, SPACE, SharedListings, read_representatives, stream_instances,
+    ListingRead, MirrorCursor, Registry, RegistryCache, RegistrySnapshot, RegistrySource, SPACE,
+    SharedListings, SharedResponse, copy_from_cache,
 };
 use service_wakeups::{ChangeFeed, Waiters};
 use std::convert::Infallible;
@@ -31,7 +31,7 @@ const ROOT: &str = "{consul}/";
 pub(crate) struct ConsulApiState {
     pub(crate) host: Host,
     pub(crate) registry: Registry,
-    /// This node's cache of the registry.
+    /// This node's cache of the registry, shared with the registry's service.
     pub(crate) catalogue: Arc<RegistryCache>,
     /// The blocking queries on keys and sessions. The endpoint's `connections_max` bounds their number.
     pub(crate) waiters: Waiters,
@@ -58,6 +58,18 @@ pub(crate) enum RegistryQueryScope<'a> {
     Service(&'a str),
 }
 
+/// Prepares a response that reads the registry in pages.
+type PagedRead<'a> = BoxFuture<'a, Result<JsonListing, ConsulApiError>>;
+
+impl<'a> RegistryQueryScope<'a> {
+    pub(crate) fn service(self) -> Option<&'a str> {
+        match self {
+            Self::All => None,
+            Self::Service(service) => Some(service),
+        }
+    }
+}
+
 impl FromRequestParts<Self> for ConsulApiState {
     type Rejection = Infallible;
 
@@ -74,7 +86,7 @@ impl ConsulApiState {
         Self {
             host: host.clone(),
             registry,
-            catalogue: Arc::default(),
+            catalogue: host.shared(),
             waiters: Waiters::default(),
             retries: Arc::default(),
             reads: host.memory().account("consul reads", MemoryClass::Read),
@@ -134,19 +146,14 @@ impl ConsulApiState {
         }
     }
 
-    /// Reads the registry from this node's cache.
-    fn cached_registry(&self, of: RegistryQueryScope<'_>) -> Result<RegistrySnapshot, Error> {
-        match of {
-            RegistryQueryScope::All => Ok(self.catalogue.snapshot()),
-            RegistryQueryScope::Service(service) => {
-                Ok(self.with_cached_machines(self.catalogue.programs(service)?))
-            }
-        }
+    /// Reads parts of the registry from the cluster.
+    pub(crate) fn cluster_source(&self) -> RegistrySource {
+        RegistrySource::Cluster(self.host.client().space(SPACE))
     }
 
-    /// Combines instances with the cached machines, which rarely change.
-    fn with_cached_machines(&self, programs: Vec<InstanceWithHealth>) -> RegistrySnapshot {
-        RegistrySnapshot { programs, machines: self.catalogue.machines(), ..RegistrySnapshot::default() }
+    /// A larger response is streamed.
+    pub(crate) fn whole_bytes_max(&self) -> usize {
+        self.host.memory().capacity() / WHOLE_LISTING_DIVISOR
     }
 
     /// Requests with the same key may share a response.
@@ -154,41 +161,76 @@ impl ConsulApiState {
         format!("{:?}", (self.uri.path(), self.local_ip, params.selectors()))
     }
 
-    pub(crate) async fn respond_with(&self, index: u64, listing: Listing<u64>) -> BlockingQueryResponse {
+    pub(crate) async fn respond_with(
+        &self,
+        index: u64,
+        listing: SharedResponse<u64>,
+    ) -> BlockingQueryResponse {
         BlockingQueryResponse { index, json: listing.into_body(&self.reads).await.into() }
     }
 
     /// Runs a possibly blocking query: responds with a rendering of the registry once that differs from the caller's last
     /// response. It holds no response while it waits. Equal requests share their responses, so `viewpoint` must name the
-    /// caller's node if `build_response` depends on it. Of a registry that does not fit into memory, `build_response` gets only the
-    /// first instance of each group.
-    pub(crate) async fn query_registry(
+    /// caller's node if the response depends on it.
+    ///
+    /// A registry that does not fit into memory is read in pages. A response that does not fit either is streamed.
+    pub(crate) async fn query_registry<'a>(
         &self,
         params: &ConsulQueryParams,
         of: RegistryQueryScope<'_>,
         viewpoint: Option<&str>,
-        groups_of: InstanceGrouping<'_>,
-        build_response: &(dyn Fn(&RegistrySnapshot) -> Result<Value, ConsulApiError> + Sync),
+        encode_whole: &(dyn Fn(&RegistrySnapshot) -> Result<String, ConsulApiError> + Sync),
+        read_pages: &(dyn Fn(RegistrySource) -> PagedRead<'a> + Sync),
     ) -> Result<BlockingQueryResponse, ConsulApiError> {
-        let encode = |known: &RegistrySnapshot| build_response(known).map(|json| json.to_string());
-        match self.query_encoded(params, of, viewpoint, None, &encode).await {
-            Err(error) if error.is_too_large() => {}
-            whole => return whole,
+        let waits = params.blocking_query()?;
+        // The catalogue does not know its lag, so a query that bounds the lag must read from the cluster.
+        let is_stale =
+            params.is_flag_set("stale") && params.max_stale()?.is_none() && self.catalogue.is_known();
+        for is_paged in [false, true] {
+            let read = |is_cached: bool| -> ListingRead<'_, u64, ConsulApiError> {
+                Box::pin(async move {
+                    if is_paged {
+                        let listing = read_pages(self.source(is_cached)).await?;
+                        return self.collect_listing(listing).await.map(hash_json);
+                    }
+                    let known = match is_cached {
+                        true => copy_from_cache(&self.catalogue, of.service()).await?,
+                        false => self.read_registry(of).await?,
+                    };
+                    encode_whole(&known).map(hash_json)
+                })
+            };
+            let key = format!("{}{:?}", self.listing_key(params), (of, viewpoint, is_paged));
+            match self.query_shared(&key, of, waits, is_stale, &read).await {
+                Err(error) if error.lacks_memory() => {}
+                response => return response,
+            }
         }
-        self.query_encoded(params, of, viewpoint, Some(groups_of), &encode).await
+        let index = self.wait_for_stream_index(waits).await;
+        let listing = read_pages(self.source(is_stale)).await?;
+        Ok(BlockingQueryResponse { index, json: listing.into_body(&self.reads).await? })
     }
 
-    /// Reads all machines, and the first instance of each group.
-    pub(crate) async fn read_representatives(
-        &self,
-        groups_of: InstanceGrouping<'_>,
-    ) -> Result<RegistrySnapshot, Error> {
-        read_representatives(&self.host.client().space(SPACE), &self.reads, groups_of).await
+    fn source(&self, is_cached: bool) -> RegistrySource {
+        if is_cached { RegistrySource::Cache(self.catalogue.clone()) } else { self.cluster_source() }
+    }
+
+    async fn collect_listing(&self, listing: JsonListing) -> Result<String, ConsulApiError> {
+        let (mut frames, mut json) = (listing.into_frames(&self.reads), String::new());
+        while let Some(frame) = frames.try_next().await? {
+            if json.len() + frame.len() > self.whole_bytes_max() {
+                return Err(ConsulApiError::must_be_streamed());
+            }
+            // The meter counts four copies, and a growing buffer takes two.
+            meter_kept_bytes(frame.len() / 2).await?;
+            json.push_str(&String::from_utf8_lossy(&frame));
+        }
+        Ok(json)
     }
 
     /// Blocks a query whose rows will be streamed, and returns its index. That precedes the rows, so it stands for this node's
     /// count of changes instead of their hash, and any change of the registry ends a blocking query.
-    pub(crate) async fn wait_for_stream_index(&self, waits: Option<BlockingQuery>) -> u64 {
+    async fn wait_for_stream_index(&self, waits: Option<BlockingQuery>) -> u64 {
         let mut changes = self.catalogue.changes();
         loop {
             let count = *changes.borrow_and_update();
@@ -202,45 +244,19 @@ impl ConsulApiState {
         }
     }
 
-    /// Streams rows for instances that are too many for one response in memory.
-    pub(crate) fn stream_rows(
+    /// Blocks until the response differs from the caller's last. The argument of `encode` says whether to read the cache.
+    async fn query_shared<'a>(
         &self,
-        index: u64,
-        service: Option<&str>,
-        encode: InstanceEncoder,
-    ) -> BlockingQueryResponse {
-        let frames = stream_instances(self.host.client().space(SPACE), service, self.reads.clone(), encode);
-        BlockingQueryResponse { index, json: Body::from_stream(frames) }
-    }
-
-    /// As [`query_registry`](Self::query_registry), for a response that is encoded row by row.
-    pub(crate) async fn query_encoded(
-        &self,
-        params: &ConsulQueryParams,
+        key: &str,
         of: RegistryQueryScope<'_>,
-        viewpoint: Option<&str>,
-        groups_of: Option<InstanceGrouping<'_>>,
-        encode_response: &(dyn Fn(&RegistrySnapshot) -> Result<String, ConsulApiError> + Sync),
+        waits: Option<BlockingQuery>,
+        is_stale: bool,
+        encode: &(dyn Fn(bool) -> ListingRead<'a, u64, ConsulApiError> + Sync),
     ) -> Result<BlockingQueryResponse, ConsulApiError> {
-        let waits = params.blocking_query()?;
-        // The catalogue does not know its lag, so a query that bounds the lag must read from the cluster.
-        let is_stale =
-            params.is_flag_set("stale") && params.max_stale()?.is_none() && self.catalogue.is_known();
         let (mut changes, mut cursor) = (self.catalogue.changes(), MirrorCursor::default());
         let read = |is_cached: bool| async move {
-            let key =
-                format!("{}{:?}", self.listing_key(params), (of, viewpoint, is_cached, groups_of.is_some()));
-            let encode = || -> ListingRead<'_, u64, ConsulApiError> {
-                Box::pin(async move {
-                    let known = match groups_of {
-                        Some(groups_of) => self.read_representatives(groups_of).await?,
-                        None if is_cached => self.cached_registry(of)?,
-                        None => self.read_registry(of).await?,
-                    };
-                    Ok(hash_json(encode_response(&known)?))
-                })
-            };
-            self.listings.get(&key, &self.reads, &encode).await
+            let key = format!("{key}{is_cached}");
+            self.listings.get(&key, &self.reads, &|| encode(is_cached)).await
         };
         loop {
             let count = *changes.borrow_and_update();

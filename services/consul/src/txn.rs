@@ -2,6 +2,7 @@
 
 use crate::common_params::take_tenancy;
 use crate::json_fields::{JsonBodyFields, decode_body};
+use crate::kv_entry::get_entry;
 use crate::kv_ops::{KvOpError, KvOpResult, KvOperation, KvTxnOutcome, KvVerb, execute_transaction};
 use crate::response::{ConsulApiError, read_response_headers};
 use crate::state::ConsulApiState;
@@ -12,9 +13,10 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use client::Revision;
+use client::{Client, Error, Revision};
+use futures_util::{StreamExt, stream};
 use serde_json::{Value, json};
-use service_host::{ListenerRoutes, MemoryClass, ReservedBody, client_rejection, count_scans};
+use service_host::{JsonListing, ListenerRoutes, MemoryClass, ReservedBody, count_scans_times};
 
 /// Consul's limits for one transaction.
 const OPERATIONS_MAX: usize = 128;
@@ -41,10 +43,12 @@ async fn execute_txn(state: ConsulApiState, body: Bytes) -> Result<Response, Con
     let reserved = account.reserve(if is_read { 0 } else { operations.len() * ROW_BYTES }).await;
     let mut memory =
         reserved.map_err(|error| ConsulApiError::new(StatusCode::TOO_MANY_REQUESTS, error.to_string()))?;
-    let (outcome, values) =
-        count_scans(&account, execute_transaction(&keys, &state.retries, &operations)).await;
+    let value_bytes_max =
+        if is_read || ignores_values(&operations) { state.whole_bytes_max() } else { usize::MAX };
+    let executing = execute_transaction(&keys, &state.retries, &operations, value_bytes_max);
+    let (outcome, values) = count_scans_times(1, &account, executing).await;
     memory.merge(values);
-    let KvTxnOutcome { results, errors, draft } = outcome?;
+    let KvTxnOutcome { mut results, errors, draft } = outcome?;
     if !errors.is_empty() {
         let errors = errors.into_iter().map(|(position, KvOpError::Conflict(why) | KvOpError::Invalid(why))| {
             json!({"OpIndex": position, "What": why})
@@ -52,25 +56,56 @@ async fn execute_txn(state: ConsulApiState, body: Bytes) -> Result<Response, Con
         let reply = json!({"Results": null, "Errors": Vec::from_iter(errors)});
         return Ok((StatusCode::CONFLICT, read_response_headers(true), Json(reply)).into_response());
     }
+    for KvOpResult { key, entry, .. } in &mut results {
+        if entry.is_unstored() {
+            entry.revision = Revision(draft.committed_index(key).await);
+        }
+    }
     // Several operations may return the same keys.
     let bytes: usize = results.iter().map(|result| ROW_BYTES + 4 * result.entry.value.len()).sum();
-    let grown = memory.grow(bytes.saturating_sub(memory.units())).await;
-    grown.map_err(|error| match is_read {
-        true => ConsulApiError::from(client_rejection(error)),
+    let is_complete = results.iter().all(|result| !result.lacks_value);
+    if is_complete && (bytes <= memory.units() || memory.grow_if_free(bytes - memory.units())) {
+        let rows = Vec::from_iter(results.iter().map(result_row));
+        let response =
+            (read_response_headers(true), Json(json!({"Results": rows, "Errors": null}))).into_response();
+        return Ok(if is_read { ReservedBody::attach(response, memory) } else { response });
+    }
+    let listing = stream_results(keys.clone(), results).holding(memory);
+    let response = listing.respond(&state.reads).await.map_err(|error| match is_read {
+        true => ConsulApiError::from(error),
         false => ConsulApiError::internal(format!(
             "the transaction took effect, but its results are lost: {error}"
         )),
     })?;
-    let mut rows = Vec::with_capacity(results.len());
-    for KvOpResult { key, mut entry } in results {
-        if entry.is_unstored() {
-            entry.revision = Revision(draft.committed_index(&key).await);
-        }
-        rows.push(json!({"KV": entry.to_json_row(&key)}));
+    Ok((read_response_headers(true), response).into_response())
+}
+
+fn result_row(result: &KvOpResult) -> Value {
+    json!({"KV": result.entry.to_json_row(&result.key)})
+}
+
+fn stream_results(keys: Client, results: Vec<KvOpResult>) -> JsonListing {
+    let rows = stream::iter(results).then(move |result| encode_result(keys.clone(), result));
+    JsonListing::between(r#"{"Errors":null,"Results":["#, rows.boxed(), "]}")
+}
+
+/// Reads a dropped value again. The store keeps no old versions, so a change since the transaction fails the response.
+async fn encode_result(keys: Client, mut result: KvOpResult) -> Result<Vec<String>, Error> {
+    if result.lacks_value {
+        let found = get_entry(&keys, &result.key).await.map_err(ConsulApiError::into_page_error)?;
+        let changed =
+            || ConsulApiError::internal("a key has changed while the results were sent").into_page_error();
+        result.entry = found.filter(|entry| entry.revision == result.entry.revision).ok_or_else(changed)?;
     }
-    let response =
-        (read_response_headers(true), Json(json!({"Results": rows, "Errors": null}))).into_response();
-    Ok(if is_read { ReservedBody::attach(response, memory) } else { response })
+    Ok(vec![result_row(&result).to_string()])
+}
+
+/// Whether no operation returns or compares a value.
+fn ignores_values(operations: &[KvOperation]) -> bool {
+    use KvVerb::{CheckIndex, CheckNotExists, CheckSession, Delete, DeleteCas, DeleteTree};
+    operations.iter().all(|it| {
+        matches!(it.verb, Delete | DeleteCas | DeleteTree | CheckIndex | CheckSession | CheckNotExists)
+    })
 }
 
 fn is_read_only(operations: &[KvOperation]) -> bool {

@@ -24,7 +24,6 @@ use history::SharedHealthHistory;
 use service_cli::CliCommand;
 use service_host::{Automation, Host, Parts, Service, Task, with_state};
 use service_registry_engine::{HEALTH_CHECKS, run_checker};
-use std::sync::Arc;
 
 #[doc(hidden)]
 pub use compat::*;
@@ -59,8 +58,8 @@ impl Service for RegistryService {
         vec![HEALTH_CHECKS]
     }
 
-    fn parts(&self, _host: &Host) -> Parts {
-        let catalogue = Arc::new(RegistryCache::default());
+    fn parts(&self, host: &Host) -> Parts {
+        let catalogue = host.shared::<RegistryCache>();
         // A cluster without instances needs no registry space.
         let follow = with_state(&catalogue, async |catalogue, host| {
             Err(catalogue.follow(&host.client().space(SPACE)).await.into())

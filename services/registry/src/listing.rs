@@ -6,13 +6,12 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use client::{Code, Error};
 use common::task::SpawnBoxed;
-use futures_util::stream::BoxStream;
-use futures_util::{TryStreamExt, stream};
-use service_host::{BudgetHolder, Host, MemoryAccount, MemoryClass, ReservedBody};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use service_host::{BudgetHolder, Host, JsonListing, MemoryAccount, MemoryClass, ReservedBody};
 use service_recipes::MirrorCursor;
 use service_registry_engine::{
-    HealthStatus, InstanceWithHealth, Listing, Registry, RegistryCache, RegistrySnapshot, SharedListings,
-    stream_instances,
+    HealthStatus, InstanceWithHealth, Registry, RegistryCache, RegistrySnapshot, RegistrySource,
+    SharedListings, SharedResponse, copy_from_cache,
 };
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
@@ -64,7 +63,7 @@ impl InstanceLister {
                 let event = listing.into_body(&self.account()).await;
                 Body::from(event.slice(EVENT_START.len()..event.len() - EVENT_END.len()))
             }
-            None => Body::from_stream(self.stream_list()),
+            None => self.stream_list().into_body(&self.account()).await?,
         };
         Ok(([(CONTENT_TYPE, "application/json")], Extension(ReservedBody), json).into_response())
     }
@@ -104,7 +103,7 @@ impl InstanceLister {
                 self.catalogue.has_changed(&self.service, &mut cursor);
                 last_sent = None;
                 slot.send(Ok(Bytes::from_static(EVENT_START)));
-                let mut frames = self.stream_list();
+                let mut frames = self.stream_list().into_frames(&self.account());
                 while let Ok(slot) = sender.reserve().await {
                     let Some(frame) = frames.try_next().await? else {
                         slot.send(Ok(Bytes::from_static(EVENT_END)));
@@ -140,23 +139,26 @@ impl InstanceLister {
         Ok(())
     }
 
-    /// `None` if the list can never fit into memory.
-    async fn read_shared(&self, source: ListSource) -> Result<Option<Listing<u64>>, Error> {
+    /// `None` if the list does not fit into memory, or into what the node's data leaves of it.
+    async fn read_shared(&self, source: ListSource) -> Result<Option<SharedResponse<u64>>, Error> {
         let key = format!("{:?}", (source, &self.service, &self.tag, self.only_passing));
         let listings = self.host.shared::<InstanceListings>();
         match listings.0.get(&key, &self.account(), &|| Box::pin(self.read_event(source))).await {
-            Err(Error::Rejected { code: Code::BatchTooLarge, .. }) => Ok(None),
+            Err(Error::Rejected { code: Code::BatchTooLarge | Code::Overloaded, .. }) => Ok(None),
             listing => listing.map(Some),
         }
     }
 
-    fn stream_list(&self) -> BoxStream<'static, Result<Bytes, Error>> {
+    fn stream_list(&self) -> JsonListing {
         let lister = self.clone();
-        let encode = move |mut page: RegistrySnapshot| {
-            page.programs.retain(|program| lister.selects(program));
-            Ok(serde_json::to_string(&page.programs).expect("strings and numbers are always JSON"))
+        let encode = move |page: RegistrySnapshot| {
+            let selected = page.programs.iter().filter(|program| lister.selects(program));
+            Vec::from_iter(
+                selected.map(|it| serde_json::to_string(it).expect("strings and numbers are always JSON")),
+            )
         };
-        stream_instances(self.host.space(), Some(&self.service), self.account(), Box::new(encode))
+        let pages = RegistrySource::Cluster(self.host.space()).instance_pages(Some(&self.service));
+        JsonListing::array(pages.map_ok(encode).boxed())
     }
 
     fn selects(&self, program: &InstanceWithHealth) -> bool {
@@ -167,7 +169,7 @@ impl InstanceLister {
     async fn read_event(&self, source: ListSource) -> Result<(u64, Vec<u8>), Error> {
         let mut list = match source {
             ListSource::Cluster => Registry::new(self.host.space()).programs(&self.service).await?,
-            ListSource::Cache => self.catalogue.programs(&self.service)?,
+            ListSource::Cache => copy_from_cache(&self.catalogue, Some(&self.service)).await?.programs,
         };
         list.retain(|program| self.selects(program));
         let mut event = EVENT_START.to_vec();

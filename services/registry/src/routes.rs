@@ -2,7 +2,7 @@
 
 use crate::history::{HealthHistory, SharedHealthHistory};
 use crate::history_recorder::HISTORY_PATH;
-use crate::listing::InstanceLister;
+use crate::listing::{InstanceLister, READS};
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::response::{NoContent, Response};
@@ -12,10 +12,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use service_host::Right::{Read, Write};
-use service_host::{BodyContentDoc, BudgetHolder, Host, JsonBody, Problem, Routes};
+use service_host::{
+    BodyContentDoc, BudgetHolder, Host, JsonBody, MemoryClass, Problem, Routes, summarize_pages,
+};
 use service_registry_engine::{
     Check, CheckOptions, CheckResult, CheckSubject, HealthStatus, Instance, InstanceWithHealth, Registration,
-    Registry, RegistryCache, validate_printable,
+    Registry, RegistryCache, RegistrySnapshot, RegistrySource, validate_printable,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -120,11 +122,28 @@ fn registry_client(host: &Host) -> Registry {
 
 async fn list_services(State(host): State<Host>) -> Result<Json<BTreeMap<String, ServiceSummary>>, Problem> {
     let mut services = BTreeMap::<String, ServiceSummary>::new();
-    for Instance { service, registration, .. } in registry_client(&host).all().await? {
-        let listed = services.entry(service).or_default();
-        listed.instances += 1;
-        listed.tags.extend(registration.tags);
-    }
+    let pages = RegistrySource::Cluster(host.space()).registration_pages();
+    let account = host.memory().account(READS, MemoryClass::Read);
+    let mut add_page = |page: RegistrySnapshot| {
+        let mut bytes = 0;
+        for program in page.programs {
+            let Instance { service, registration, .. } = program.instance;
+            let listed = services.entry(service).or_insert_with_key(|name| {
+                bytes += size_of::<(String, ServiceSummary)>() + name.len();
+                ServiceSummary::default()
+            });
+            listed.instances += 1;
+            bytes += registration
+                .tags
+                .difference(&listed.tags)
+                .map(|tag| size_of::<String>() + tag.len())
+                .sum::<usize>();
+            listed.tags.extend(registration.tags);
+        }
+        // Trees are about half full.
+        Ok::<_, Error>(2 * bytes)
+    };
+    summarize_pages(&account, pages, &mut add_page).await.map(drop)?;
     Ok(Json(services))
 }
 

@@ -20,19 +20,27 @@ use tokio::sync::watch;
 /// An in-memory copy of the registry, which a watch keeps up to date.
 #[derive(Debug)]
 pub struct RegistryCache {
-    mirror: Mirror<DecodedRegistryValue>,
+    pub(crate) mirror: Mirror<DecodedRegistryValue>,
     index: Mutex<InstanceAndCheckIndex>,
+    /// Held by the caller of `follow` whose watch fills the mirror.
+    follower: tokio::sync::Mutex<()>,
 }
 
 impl Default for RegistryCache {
     fn default() -> Self {
-        Self { mirror: Mirror::new(DecodedRegistryValue::decode_record), index: Mutex::default() }
+        Self {
+            mirror: Mirror::new(DecodedRegistryValue::decode_record),
+            index: Mutex::default(),
+            follower: tokio::sync::Mutex::default(),
+        }
     }
 }
 
 impl RegistryCache {
-    /// Keeps the cache up to date through a client of the registry's space; returns only on error.
+    /// Keeps the cache up to date through a client of the registry's space; returns only on error. Further callers stand by,
+    /// so that services can share one cache.
     pub async fn follow(&self, client: &Client) -> Error {
+        let _follower = self.follower.lock().await;
         self.mirror.follow(client, "").await
     }
 
@@ -125,7 +133,15 @@ impl RegistryCache {
                 .iter()
                 .for_each(|prefix| self.add_keys_under(prefix, &mut gathering));
         }
+        self.drop_removed_instances(&mut gathering);
         gathering.build_snapshot()
+    }
+
+    /// It must follow the reads of the checks: an instance that was removed meanwhile has lost those, and would seem to pass.
+    pub(crate) fn drop_removed_instances(&self, gathering: &mut RegistrySnapshotBuilder) {
+        gathering.retain_instances(&|(service, name)| {
+            self.mirror.contains_key(&CheckSubject::Program(service, name).subject_key())
+        });
     }
 
     fn add_keys_under(&self, prefix: &str, gathering: &mut RegistrySnapshotBuilder) {

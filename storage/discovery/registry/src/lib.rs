@@ -24,7 +24,7 @@ mod registration;
 mod registry;
 mod shared_listings;
 mod snapshot;
-mod streamed_listing;
+mod source;
 
 pub use catalogue::RegistryCache;
 pub use check::{Check, CheckResult, CheckWithResult, HealthStatus};
@@ -40,9 +40,7 @@ pub use probe::HealthProber;
 pub use probe_failure::ProbeFailure;
 pub use registry::{Registry, is_owner_conflict};
 pub use service_recipes::MirrorCursor;
-pub use shared_listings::{Listing, ListingRead, SharedListings};
+pub use shared_listings::{ListingRead, SharedListings, SharedResponse};
 pub use snapshot::{InstanceWithHealth, RegisteredMachine, RegistrySnapshot};
 #[doc(hidden)]
-pub use streamed_listing::{
-    InstanceEncoder, InstanceGrouping, read_representatives, splice_array, stream_instances,
-};
+pub use source::{RegistrySource, copy_from_cache};

@@ -4,7 +4,7 @@ use crate::check_id::CheckSubject;
 use crate::instance::{Instance, StoredInstance};
 use crate::keys::{CHECKS, MACHINES, PREFIX, REPORTS, instance_key, section_prefix, service_prefixes};
 use crate::snapshot::{DecodedRegistryValue, InstanceWithHealth, RegistrySnapshot, RegistrySnapshotBuilder};
-use crate::streamed_listing::drop_removed_instances;
+use crate::source::drop_removed_instances;
 use client::{Client, Code, Error, LeaseId, Range, Record, Transaction, Value, Watch, WatchTarget};
 use futures_util::future::select_all;
 use service_recipes::{bad_request, missing_space_as_empty, scan_prefix};

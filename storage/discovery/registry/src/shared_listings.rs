@@ -17,7 +17,7 @@ const COPIES: usize = 4;
 /// A body of up to this size belongs to its connection, and reserves nothing.
 const UNCOUNTED_BYTES_MAX: usize = 16 << 10;
 
-/// A read, which returns a [`Listing`]'s summary and body.
+/// A read, which returns a [`SharedResponse`]'s summary and body.
 pub type ListingRead<'a, T, E> = Pin<Box<dyn Future<Output = Result<(T, Vec<u8>), E>> + Send + 'a>>;
 
 /// The queries in progress, by a key that contains all that their responses depend on.
@@ -28,7 +28,7 @@ pub struct SharedListings<T, E> {
 
 /// An encoded response. Clones share its bytes and their reservation.
 #[derive(Clone, Debug)]
-pub struct Listing<T> {
+pub struct SharedResponse<T> {
     /// What callers need to know of the body, such as its hash.
     pub summary: T,
     body: Bytes,
@@ -41,11 +41,11 @@ struct SharedQuery<T, E> {
     callers: AtomicU64,
     reads_begun: AtomicU64,
     /// The result of the read that began last. Locked while that runs.
-    result: Mutex<Option<Result<Listing<T>, E>>>,
+    result: Mutex<Option<Result<SharedResponse<T>, E>>>,
 }
 
-/// The last caller of a query removes it.
-struct CallerGuard<'a, T, E> {
+/// One caller's part in a shared query. The last one to be dropped removes the query.
+struct QueryMembership<'a, T, E> {
     listings: &'a SharedListings<T, E>,
     key: &'a str,
     query: Arc<SharedQuery<T, E>>,
@@ -74,7 +74,7 @@ impl<T: Clone, E: Clone + From<Error>> SharedListings<T, E> {
         key: &str,
         account: &MemoryAccount,
         read: &(dyn Fn() -> ListingRead<'a, T, E> + Sync),
-    ) -> Result<Listing<T>, E> {
+    ) -> Result<SharedResponse<T>, E> {
         let caller = self.join(key);
         let SharedQuery { reads_begun, result, .. } = &*caller.query;
         let earlier_reads = reads_begun.load(SeqCst);
@@ -89,17 +89,17 @@ impl<T: Clone, E: Clone + From<Error>> SharedListings<T, E> {
         result.insert(read_within_memory(account, read).await).clone()
     }
 
-    fn join<'a>(&'a self, key: &'a str) -> CallerGuard<'a, T, E> {
+    fn join<'a>(&'a self, key: &'a str) -> QueryMembership<'a, T, E> {
         let new_query =
             || Arc::new(SharedQuery { callers: 0.into(), reads_begun: 0.into(), result: Mutex::new(None) });
         let mut queries = self.queries.lock();
         let query = queries.entry(key.to_owned()).or_insert_with(new_query).clone();
         query.callers.fetch_add(1, SeqCst);
-        CallerGuard { listings: self, key, query }
+        QueryMembership { listings: self, key, query }
     }
 }
 
-impl<T> Listing<T> {
+impl<T> SharedResponse<T> {
     /// The body for the connection of `account`, which counts all of it: any client that stalls keeps it alive, and must be
     /// evictable. One at a time borrows the listing's reservation for that, so all are served even if no second one fits.
     pub async fn into_body(self, account: &MemoryAccount) -> Bytes {
@@ -123,7 +123,7 @@ impl<T> Listing<T> {
 async fn read_within_memory<'a, T, E: From<Error>>(
     account: &MemoryAccount,
     read: &(dyn Fn() -> ListingRead<'a, T, E> + Sync),
-) -> Result<Listing<T>, E> {
+) -> Result<SharedResponse<T>, E> {
     let mut expected_bytes = 0_usize;
     loop {
         let reading = async {
@@ -136,7 +136,7 @@ async fn read_within_memory<'a, T, E: From<Error>>(
         memory.shrink_to(bytes);
         if expected_bytes > 0 || memory.grow_if_free(bytes - memory.units()) {
             memory.grow(bytes - memory.units()).await.map_err(client_rejection)?;
-            return Ok(Listing {
+            return Ok(SharedResponse {
                 summary,
                 body: body.into_boxed_slice().into(),
                 memory: Arc::new(Mutex::new(memory)),
@@ -146,7 +146,7 @@ async fn read_within_memory<'a, T, E: From<Error>>(
     }
 }
 
-impl<T, E> Drop for CallerGuard<'_, T, E> {
+impl<T, E> Drop for QueryMembership<'_, T, E> {
     fn drop(&mut self) {
         let mut queries = self.listings.queries.lock();
         if self.query.callers.fetch_sub(1, SeqCst) == 1 {

@@ -1,7 +1,7 @@
 //! Assembles the registry's keys into instances with their checks and health.
 
 use crate::check::{CheckResult, CheckWithResult, HealthStatus, StoredCheck};
-use crate::check_id::CheckId;
+use crate::check_id::{CheckId, CheckSubject};
 use crate::instance::{Instance, StoredInstance};
 use crate::keys::{CHECKERS, CHECKS, MACHINES, PREFIX, REPORTS, split_key, unescape};
 use crate::machine::{NODE_FIELD, instance_machine_name};
@@ -140,9 +140,22 @@ impl RegistrySnapshotBuilder {
         !self.programs.is_empty()
     }
 
-    /// Keeps the instances whose service and name are among `names`.
-    pub(crate) fn retain_instances(&mut self, names: &BTreeSet<(String, String)>) {
-        self.programs.retain(|name, _| names.contains(name));
+    /// Keeps the instances whose service and name `exists` accepts.
+    pub(crate) fn retain_instances(&mut self, exists: &dyn Fn(&(String, String)) -> bool) {
+        self.programs.retain(|name, _| exists(name));
+    }
+
+    /// The prefixes of the gathered instances' checks and reports.
+    pub(crate) fn check_prefixes(&self) -> BTreeSet<String> {
+        self.programs
+            .keys()
+            .flat_map(|(service, name)| CheckSubject::Program(service, name).check_prefixes())
+            .collect_set()
+    }
+
+    /// The machines in use and the catalog nodes.
+    pub(crate) fn named_machines(&self) -> Vec<String> {
+        self.machines_in_use().union(&self.catalog_nodes()).cloned().collect()
     }
 
     /// The machines that the gathered instances run on.
