@@ -1,15 +1,16 @@
 //! Jobs over HTTP: `/v1/mapreduce/jobs/{id}`.
 
 use axum::extract::{Path, Query, State};
-use axum::response::NoContent;
+use axum::response::{NoContent, Response};
 use axum::{Extension, Json};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::{Read, Write};
-use service_host::{Caller, Host, JsonBody, Problem, Routes};
+use service_host::{BodyContentDoc, BudgetHolder, Caller, Host, JsonBody, MemoryClass, Problem, Routes};
 use service_mapreduce_engine::{Job, JobStatus, MapReduceClient, create_space};
 use service_work_engine::{LogLine, TaskInfo};
 
+// Only its schema is used: the list is streamed.
 #[derive(Serialize, JsonSchema)]
 struct JobList {
     jobs: Vec<JobStatus>,
@@ -35,6 +36,7 @@ struct TaskLogQuery {
 pub(crate) fn routes() -> Routes {
     Routes::new()
         .route("GET /", Read, list_jobs, "listJobs", "List the jobs")
+        .with_response_doc(BodyContentDoc::json_response_body::<JobList>())
         .route("POST /jobs", Write, submit_job, "submitJob", "Submit a job under the next number")
         .with_success_status(201)
         .route("GET /jobs/{id}", Read, get_job, "getJob", "Show a job and its progress")
@@ -53,9 +55,14 @@ pub(crate) fn routes() -> Routes {
 }
 
 /// Also creates the service's space, if it is missing.
-async fn list_jobs(State(host): State<Host>) -> Result<Json<JobList>, Problem> {
+async fn list_jobs(
+    State(host): State<Host>,
+    Extension(holder): Extension<BudgetHolder>,
+) -> Result<Response, Problem> {
     create_space(&host).await?;
-    Ok(Json(JobList { jobs: MapReduceClient::new(host.client()).list().await? }))
+    let account = host.memory().account("mapreduce reads", MemoryClass::Read).with_holder(&holder);
+    let listing = MapReduceClient::new(host.client()).stream_list(&account).await?;
+    Ok(listing.respond(&account).await?)
 }
 
 async fn submit_job(

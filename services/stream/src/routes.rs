@@ -7,13 +7,13 @@ use crate::jobs::{
     StreamJobResults, StreamJobSummary,
 };
 use axum::extract::{Path, Query, State};
-use axum::response::NoContent;
+use axum::response::{NoContent, Response};
 use axum::{Extension, Json};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
 use service_host::Right::{Read, Write};
-use service_host::{Caller, Host, Problem, Routes};
+use service_host::{BodyContentDoc, BudgetHolder, Caller, Host, MemoryClass, Problem, Routes};
 use std::time::Duration;
 
 /// A response has at most this many results.
@@ -42,6 +42,7 @@ struct ResultQueryParams {
 pub(crate) fn routes() -> Routes {
     Routes::new()
         .route("GET /", Read, list_jobs, "listJobs", "List the jobs")
+        .with_response_doc(BodyContentDoc::json_response_body::<Vec<StreamJobSummary>>())
         .route("POST /jobs", Write, start_job, "startJob", "Start a job, described in JSON or TOML")
         .json_body::<StreamJobDescription>()
         .with_success_status(201)
@@ -77,9 +78,14 @@ impl From<StreamJobError> for Problem {
 }
 
 /// Also creates the service's space, if it is missing.
-async fn list_jobs(State(host): State<Host>) -> Result<Json<Vec<StreamJobSummary>>, Problem> {
+async fn list_jobs(
+    State(host): State<Host>,
+    Extension(holder): Extension<BudgetHolder>,
+) -> Result<Response, Problem> {
     host.space().get(crate::keys::JOBS).await?;
-    Ok(Json(StreamJobClient::new(host.client()).list().await?))
+    let account = host.memory().account("stream reads", MemoryClass::Read).with_holder(&holder);
+    let listing = StreamJobClient::new(host.client()).stream_list();
+    Ok(listing.respond(&account).await?)
 }
 
 /// Parses a positive interval, such as `5s`, into a processing mode.

@@ -100,8 +100,8 @@ impl RouteHandlerSettings {
 impl MountedHandler {
     /// Runs the handler, with its body and its scans counted in the node's budget.
     async fn call(&self, request: Request, next: Next) -> Response {
-        let holder: BudgetHolder = request.extensions().get().cloned().unwrap_or_default();
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
+        let holder = head.extensions.get_or_insert_default::<BudgetHolder>().clone();
         let (body, _memory) = match self.bound_body(body, &holder).await {
             Ok(bounded) => bounded,
             Err(problem) if self.settings.retries_with_503 => {

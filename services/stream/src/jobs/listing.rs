@@ -2,8 +2,9 @@
 
 use super::{StreamJobClient, StreamJobError, StreamJobSummary, current_start};
 use crate::keys::{self, JOBS};
-use client::Error;
+use client::{Error, Range, Record};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use service_host::{JsonListing, scan_pages};
 use service_recipes::scan_prefix;
 use service_work_engine::TaskInfo;
 
@@ -17,6 +18,19 @@ impl StreamJobClient {
     /// As any read.
     pub async fn list(&self) -> Result<Vec<StreamJobSummary>, StreamJobError> {
         Ok(self.summarize_jobs(&self.list_names().await?).await?)
+    }
+
+    /// The same as a JSON array, for any number of jobs.
+    pub(crate) fn stream_list(self) -> JsonListing {
+        let range = Range { page_records: CONCURRENT_READS_MAX as u32, ..Range::prefix(JOBS) };
+        let pages = scan_pages(&self.space, range);
+        JsonListing::array(pages.and_then(move |records| self.clone().encode_jobs(records)).boxed())
+    }
+
+    async fn encode_jobs(self, records: Vec<Record>) -> Result<Vec<String>, Error> {
+        let names = Vec::from_iter(records.into_iter().filter_map(|record| keys::parse_job_key(&record.key)));
+        let jobs = self.summarize_jobs(&names).await?;
+        Ok(jobs.iter().map(|job| serde_json::to_string(job).expect("a summary is always JSON")).collect())
     }
 
     pub(crate) async fn list_names(&self) -> Result<Vec<String>, Error> {

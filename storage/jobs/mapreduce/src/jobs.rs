@@ -13,9 +13,11 @@ use client::files::{FileClient, FileUrl};
 use client::{Client, ClusterTime, Error};
 use common::btree::CollectBTree;
 use common::sort::SortIndirect;
+use futures_util::future::try_join_all;
+use futures_util::{StreamExt, stream};
 use schemars::JsonSchema;
 use serde::Serialize;
-use service_host::Caller;
+use service_host::{Caller, JsonListing, MemoryAccount, summarize_pages};
 use service_recipes::bad_request;
 use service_work_engine::{
     AttemptOutput, FailureCause, LogLine, TaskInfo, TaskState as Task, TopicUrl, WorkClient,
@@ -245,12 +247,58 @@ impl MapReduceClient {
     pub async fn list(&self) -> Result<Vec<JobStatus>, Error> {
         let mut jobs = self.store.list_jobs().await?;
         jobs.sort_indirect_by_key(|(_, record)| std::cmp::Reverse(record.submission_order()));
-        let mut all: Vec<JobStatus> =
-            jobs.into_iter().map(|(id, record)| build_job_status(&id, record, None)).collect();
-        for job in all.iter_mut().filter(|job| job.state == JobState::Running) {
-            job.why = self.wait_reason(&self.orders.look(&work_job_name(&job.id)).await?).await?;
+        let mut all = Vec::new();
+        for (id, record) in jobs {
+            all.push(self.listed_status(&id, record).await?);
         }
         Ok(all)
+    }
+
+    /// The same as the JSON object `{"jobs": […]}`, for any number of jobs. It keeps only their ids, which it must sort.
+    ///
+    /// # Errors
+    /// As any read.
+    #[doc(hidden)]
+    pub async fn stream_list(self, account: &MemoryAccount) -> Result<JsonListing, Error> {
+        const PAGE_JOBS: usize = 16;
+        let mut jobs = Vec::new();
+        let mut keep_ids = |records: Vec<client::Record>| {
+            let mut bytes = 0;
+            for (id, record) in records.iter().filter_map(JobStore::decode_job) {
+                let job = (record.submission_order(), id);
+                bytes += 2 * size_of_val(&job) + job.1.len();
+                jobs.push(job);
+            }
+            Ok::<_, Error>(bytes)
+        };
+        let memory = summarize_pages(account, self.store.job_pages(), &mut keep_ids).await?;
+        jobs.sort_indirect_by_key(|(order, _)| std::cmp::Reverse(*order));
+        let pages = stream::iter(jobs)
+            .map(|(_, id)| id)
+            .chunks(PAGE_JOBS)
+            .then(move |ids| self.clone().encode_jobs(ids));
+        Ok(JsonListing::between(r#"{"jobs":["#, pages.boxed(), "]}").holding(memory))
+    }
+
+    /// Leaves out the jobs that have been deleted.
+    async fn encode_jobs(self, ids: Vec<String>) -> Result<Vec<String>, Error> {
+        let reads = Vec::from_iter(ids.iter().map(|id| self.store.get_job(id)));
+        let (records, mut rows) = (try_join_all(reads).await?, Vec::new());
+        for (id, record) in ids.iter().zip(records) {
+            if let Some(record) = record {
+                let status = self.listed_status(id, record).await?;
+                rows.push(serde_json::to_string(&status).expect("a job was read from JSON"));
+            }
+        }
+        Ok(rows)
+    }
+
+    async fn listed_status(&self, id: &str, record: JobRecord) -> Result<JobStatus, Error> {
+        let mut job = build_job_status(id, record, None);
+        if job.state == JobState::Running {
+            job.why = self.wait_reason(&self.orders.look(&work_job_name(id)).await?).await?;
+        }
+        Ok(job)
     }
 
     /// Cancels a job, unless it has ended or its output is complete.

@@ -16,7 +16,7 @@ use crate::record::{JobPlan, JobRecord, MapOutputLocation};
 use client::{Client, ClusterTime, Code, Error, Operation, Range, Value, WritePrecondition};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use service_host::{Automation, Host, ensure_service_space};
+use service_host::{Automation, Host, PageStream, ensure_service_space, scan_pages};
 use service_recipes::{missing_space_as_empty, scan_prefix, to_json};
 use service_work_engine::{JOB_AUTOMATION, WriteFence};
 use std::collections::BTreeMap;
@@ -177,13 +177,17 @@ impl JobStore {
 
     /// All jobs by their ids.
     pub(crate) async fn list_jobs(&self) -> Result<Vec<(String, JobRecord)>, Error> {
-        let found = scan_prefix(&self.space, JOBS).await?;
-        let job = |found: &client::Record| {
-            let key = str::from_utf8(&found.key).ok()?;
-            let id = parse_job_id(key.strip_prefix(JOBS)?.strip_prefix('{')?.strip_suffix('}')?)?;
-            Some((id, decode_value(&found.value).ok()?))
-        };
-        Ok(found.iter().filter_map(job).collect())
+        Ok(scan_prefix(&self.space, JOBS).await?.iter().filter_map(Self::decode_job).collect())
+    }
+
+    pub(crate) fn job_pages(&self) -> PageStream<Vec<client::Record>> {
+        scan_pages(&self.space, Range::prefix(JOBS))
+    }
+
+    pub(crate) fn decode_job(found: &client::Record) -> Option<(String, JobRecord)> {
+        let key = str::from_utf8(&found.key).ok()?;
+        let id = parse_job_id(key.strip_prefix(JOBS)?.strip_prefix('{')?.strip_suffix('}')?)?;
+        Some((id, decode_value(&found.value).ok()?))
     }
 
     /// Updates a job's record by compare-and-swap, calling `change` again after a conflict. `None` leaves the record
