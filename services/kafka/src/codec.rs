@@ -98,45 +98,50 @@ impl WireField for bool {
     }
 }
 
-/// A field that a large response need not hold in memory.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum LazyField<T> {
-    Ready(T),
-    Deferred(DeferredBytes),
+/// An array whose first elements a large response need not hold in memory.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct LazyArray<T> {
+    deferred: Vec<DeferredBytes>,
+    deferred_count: usize,
+    /// The last elements.
+    pub(crate) ready: Vec<T>,
 }
 
-impl<T: WireField + 'static> LazyField<T> {
-    /// `build` runs now and when the field is sent, and must return the same value.
+impl<T: WireField + 'static> LazyArray<T> {
+    /// Adds the elements of `build`, which holds `source_bytes`. It runs now and when they are sent, and must return the same.
     pub(crate) fn defer(
+        &mut self,
         version: i16,
         is_flexible: bool,
-        build: impl Fn() -> T + Send + Sync + 'static,
-    ) -> Self {
+        source_bytes: usize,
+        build: impl Fn() -> Vec<T> + Send + Sync + 'static,
+    ) {
         let encode = move || {
-            let mut encoder = Encoder::new(version, is_flexible);
-            build().encode(&mut encoder);
-            encoder
+            let (mut encoder, elements) = (Encoder::new(version, is_flexible), build());
+            elements.iter().for_each(|element| element.encode(&mut encoder));
+            (encoder, elements.len())
         };
-        let measured = encode();
-        let encode = Arc::new(move || encode().into_segments());
-        Self::Deferred(DeferredBytes {
+        let (measured, count) = encode();
+        let encode = Arc::new(move || encode().0.into_segments());
+        self.deferred_count += count;
+        self.deferred.push(DeferredBytes {
             length: measured.encoded_bytes(),
+            source_bytes,
             has_error: measured.has_error,
             encode,
-        })
+        });
     }
 }
 
-impl<T: WireField> WireField for LazyField<T> {
+impl<T: WireField> WireField for LazyArray<T> {
     fn decode(decoder: &mut Decoder) -> Result<Self, DecodeError> {
-        T::decode(decoder).map(Self::Ready)
+        Ok(Self { deferred: Vec::new(), deferred_count: 0, ready: WireField::decode(decoder)? })
     }
 
     fn encode(&self, encoder: &mut Encoder) {
-        match self {
-            Self::Ready(value) => value.encode(encoder),
-            Self::Deferred(bytes) => encoder.put_deferred(bytes.clone()),
-        }
+        encoder.put_length(Some(self.deferred_count + self.ready.len()), size_of::<i32>());
+        self.deferred.iter().for_each(|part| encoder.put_deferred(part.clone()));
+        self.ready.iter().for_each(|element| element.encode(encoder));
     }
 }
 
@@ -198,13 +203,11 @@ mod tests {
     fn deferred_fields_are_not_held() {
         let numbers = |first: i32| Vec::from_iter(first..first + 5_000);
         for version in [0, 2] {
-            let field = |first: i32| match first % 50 {
-                49 => LazyField::Ready(numbers(first)),
-                _ => LazyField::defer(version, version >= 2, move || numbers(first)),
-            };
+            let mut array = LazyArray { ready: numbers(99), ..LazyArray::default() };
+            (0..99).for_each(|first| array.defer(version, version >= 2, 100, move || numbers(first)));
             let mut encoder = Encoder::new(version, version >= 2);
-            Vec::from_iter((0..100).map(field)).encode(&mut encoder);
-            let whole = encode(&Vec::from_iter((0..100).map(numbers)), version).concat();
+            array.encode(&mut encoder);
+            let whole = encode(&Vec::from_iter((0..100).flat_map(numbers)), version).concat();
             assert_eq!(encoder.encoded_bytes(), whole.len());
             assert!(encoder.held_bytes() < whole.len() / 10);
             assert!(encoder.into_segments().concat() == whole);

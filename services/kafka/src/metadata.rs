@@ -1,12 +1,12 @@
 //! Metadata and DescribeCluster: the brokers, the topics, and the leader of each partition.
 
 use crate::broker::BrokerClusterView;
-use crate::codec::{LazyField, message};
+use crate::codec::{LazyArray, message};
 use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
 use crate::partition_lookup::{CONCURRENT_READS_MAX, LEADER_EPOCH};
 use crate::settings::{AUTO_CREATE_TOPICS, BooleanSetting, DEFAULT_PARTITIONS, PartitionCount};
-use crate::topic_id::{NO_TOPIC_UUID, find_topics_by_uuid, topic_uuid};
+use crate::topic_id::{NO_TOPIC_UUID, find_topics_by_uuid, topic_uuid, uuid_of_id};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use service_host::{Failure, Right, count_scans};
 use service_partitions::{Error, Partition, Topic, TopicConfig, check_not_internal, check_topic_name};
@@ -22,8 +22,8 @@ const TOPIC_ID_VERSION: i16 = 12;
 /// The memory for describing and encoding one partition. A topic takes twice as much.
 const PARTITION_BYTES: usize = 256;
 
-/// A response holds so many partitions. It describes those of further topics as it is sent.
-const HELD_PARTITIONS_MAX: usize = 4_096;
+/// A response describes its topics in batches of this much memory, each when it is sent.
+const BATCH_BYTES: usize = 1 << 20;
 
 const FIRST_FLEXIBLE_VERSION: i16 = 9;
 
@@ -54,7 +54,7 @@ message! {
         brokers: Vec<BrokerMetadata>,
         cluster_id: Option<String> [2..],
         controller_id: i32 [1..],
-        topics: Vec<TopicMetadata>,
+        topics: LazyArray<TopicMetadata>,
         cluster_authorized_operations: i32 [8..=10],
     }
     struct BrokerMetadata { node_id: i32, host: String, port: i32, rack: Option<String> [1..] }
@@ -64,7 +64,7 @@ message! {
         /// Tells clients that a topic was created anew. librdkafka accepts fewer partitions only then.
         topic_id: u128 [10..],
         is_internal: bool [1..],
-        partitions: LazyField<Vec<PartitionMetadata>> = LazyField::Ready(Vec::new()),
+        partitions: Vec<PartitionMetadata>,
         topic_authorized_operations: i32 [8..] = NOT_REQUESTED,
     }
     struct PartitionMetadata {
@@ -90,27 +90,82 @@ message! {
     struct DescribedBroker { broker_id: i32, host: String, port: i32, rack: Option<String> }
 }
 
+/// What a response keeps of a topic. The frame's length comes first, so the topics cannot be read again as they are sent.
+struct ListedTopic {
+    name: Box<str>,
+    id: u64,
+    partitions: u32,
+    operations: i32,
+    error_code: ErrorCode,
+}
+
+impl ListedTopic {
+    /// It is in a list that may be half full.
+    fn held_bytes(&self) -> usize {
+        2 * size_of::<Self>() + self.name.len()
+    }
+
+    fn described_bytes(&self) -> usize {
+        (2 + self.partitions as usize) * PARTITION_BYTES
+    }
+
+    fn describe(&self, view: &BrokerClusterView) -> TopicMetadata {
+        let mut topic = Topic::default();
+        (topic.name, topic.partitions) = (self.name.to_string(), self.partitions);
+        TopicMetadata {
+            error_code: self.error_code,
+            name: Some(self.name.to_string()),
+            topic_id: uuid_of_id(self.id),
+            is_internal: false,
+            partitions: describe_partitions(view, &Arc::new(topic)),
+            topic_authorized_operations: self.operations,
+        }
+    }
+}
+
 /// Fails, which closes the connection, if this node cannot read the topics. The response has no error code for that, and a
 /// client would believe an empty list; after a disconnection it asks another broker.
 pub(crate) async fn metadata(
     context: &RequestContext,
     request: MetadataRequest,
 ) -> Result<MetadataResponse, Failure> {
+    let has_operations = request.include_topic_authorized_operations;
+    let mut listed = Vec::new();
+    let mut list = |name: &str, found: Result<&Topic, ErrorCode>| {
+        let (id, partitions) = found.map_or((0, 0), |topic| (topic.id, topic.partitions));
+        let operations =
+            if has_operations && found.is_ok() { topic_operations(context, name) } else { NOT_REQUESTED };
+        let error_code = found.err().unwrap_or(ErrorCode::None);
+        let topic = ListedTopic { name: name.into(), id, partitions, operations, error_code };
+        let bytes = topic.held_bytes();
+        listed.push(topic);
+        bytes
+    };
     // Version 0 has no null, and asks for all topics with an empty list.
-    let (topics, refused_ids) =
-        match request.topics.filter(|topics| context.version > 0 || !topics.is_empty()) {
-            Some(topics) => requested_topics(context, topics, request.allow_auto_topic_creation).await?,
-            None => (visible_topics(context).await?, Vec::new()),
-        };
+    let refused_ids = match request.topics.filter(|topics| context.version > 0 || !topics.is_empty()) {
+        Some(topics) => {
+            let (found, refused) =
+                requested_topics(context, topics, request.allow_auto_topic_creation).await?;
+            for (name, topic) in found {
+                list(&name, topic.as_deref().map_err(|code| *code));
+            }
+            refused
+        }
+        None => {
+            let mut keep =
+                |topic: &Topic| check_name(context, &topic.name).map_or(0, |()| list(&topic.name, Ok(topic)));
+            let memory = context.broker.log.summarize_topics(&context.memory.account, &mut keep).await?;
+            context.memory.keep(memory).await;
+            Vec::new()
+        }
+    };
     context.broker.wait_for_settled_view().await;
-    let partitions: usize =
-        topics.iter().map(|(_, topic)| topic.as_ref().map_or(0, |topic| topic.partitions as usize)).sum();
-    let entries = 2 * topics.len() + refused_ids.len() + partitions.min(HELD_PARTITIONS_MAX);
-    context.memory.reserve(entries * PARTITION_BYTES).await?;
+    let held: usize = listed.iter().map(ListedTopic::held_bytes).sum();
+    let described: usize = listed.iter().map(ListedTopic::described_bytes).sum();
+    context.memory.reserve(held + described.min(BATCH_BYTES) + refused_ids.len() * PARTITION_BYTES).await?;
     let view = connected_view(context)?;
-    let mut topics =
-        describe_topics(context, &view, topics, request.include_topic_authorized_operations).await;
-    topics.extend(refused_ids);
+    let mut topics = describe_topics(context.version, &view, listed).await;
+    topics.ready.extend(refused_ids);
     let brokers = view.recent_brokers.iter().map(|broker| {
         let (host, port) = context.address_of(broker);
         BrokerMetadata { node_id: broker.id, host, port, rack: None }
@@ -263,33 +318,25 @@ async fn create_topic(context: &RequestContext, name: &str) -> Result<Arc<Topic>
 }
 
 async fn describe_topics(
-    context: &RequestContext,
+    version: i16,
     view: &Arc<BrokerClusterView>,
-    topics: Vec<FoundTopic>,
-    has_operations: bool,
-) -> Vec<TopicMetadata> {
-    let (mut described, mut partition_count) = (Vec::with_capacity(topics.len()), 0);
-    for (name, topic) in topics {
-        let mut entry = TopicMetadata::default();
-        match topic {
-            Ok(topic) => {
-                entry.topic_id = topic_uuid(&topic);
-                if has_operations {
-                    entry.topic_authorized_operations = topic_operations(context, &name);
-                }
-                partition_count += topic.partitions as usize;
-                entry.partitions = if partition_count <= HELD_PARTITIONS_MAX {
-                    LazyField::Ready(describe_partitions(view, &topic))
-                } else {
-                    tokio::task::yield_now().await;
-                    let (view, is_flexible) = (view.clone(), context.version >= FIRST_FLEXIBLE_VERSION);
-                    LazyField::defer(context.version, is_flexible, move || describe_partitions(&view, &topic))
-                };
-            }
-            Err(error_code) => entry.error_code = error_code,
+    topics: Vec<ListedTopic>,
+) -> LazyArray<TopicMetadata> {
+    let (mut described, mut batch, mut bytes) = (LazyArray::<TopicMetadata>::default(), Vec::new(), 0);
+    for topic in topics {
+        bytes += topic.described_bytes();
+        batch.push(topic);
+        if bytes >= BATCH_BYTES {
+            let (view, full) = (view.clone(), std::mem::take(&mut batch));
+            let held = full.iter().map(ListedTopic::held_bytes).sum();
+            described.defer(version, version >= FIRST_FLEXIBLE_VERSION, held, move || {
+                full.iter().map(|topic| topic.describe(&view)).collect()
+            });
+            bytes = 0;
+            tokio::task::yield_now().await;
         }
-        described.push(TopicMetadata { name: Some(name), ..entry });
     }
+    described.ready = batch.iter().map(|topic| topic.describe(view)).collect();
     described
 }
 

@@ -7,6 +7,8 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub(crate) struct DeferredBytes {
     pub(super) length: usize,
+    /// What `encode` keeps alive.
+    pub(super) source_bytes: usize,
     pub(super) has_error: bool,
     /// Returns the same bytes each time.
     pub(super) encode: Arc<dyn Fn() -> Vec<Bytes> + Send + Sync>,

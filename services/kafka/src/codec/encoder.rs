@@ -8,9 +8,6 @@ use service_host::Reservation;
 /// Bytes of this length or more become a segment of their own.
 const SHARED_BYTES_MIN: usize = 4 << 10;
 
-/// What a deferred part keeps alive until it is sent.
-const DEFERRED_OVERHEAD_BYTES: usize = 512;
-
 /// A message of one version, as far as it has been written.
 pub(crate) struct Encoder {
     /// What precedes `segments`: each deferred part, with the segments before it.
@@ -50,7 +47,7 @@ impl Encoder {
     /// The most memory that the message takes while it is sent.
     pub(crate) fn held_bytes(&self) -> usize {
         let largest = self.deferred.iter().map(|(_, part)| part.length).max().unwrap_or(0);
-        self.ready_bytes() + self.deferred.len() * DEFERRED_OVERHEAD_BYTES + largest
+        self.ready_bytes() + self.deferred.iter().map(|(_, part)| part.source_bytes).sum::<usize>() + largest
     }
 
     fn ready_bytes(&self) -> usize {
@@ -114,7 +111,7 @@ impl Encoder {
     }
 
     /// A length prefix; `None` is null.
-    fn put_length(&mut self, length: Option<usize>, classic_bytes: usize) {
+    pub(super) fn put_length(&mut self, length: Option<usize>, classic_bytes: usize) {
         if !self.is_flexible {
             return self.tail.put_int(length.map_or(-1, |length| length as i64), classic_bytes);
         }

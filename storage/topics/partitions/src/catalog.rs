@@ -10,6 +10,7 @@ use crate::topic::{PARTITIONS_MAX, Partition, Topic, check_name_length};
 use crate::topic_creations::record_creation;
 use client::{Transaction, Value, WritePrecondition};
 use serde::{Deserialize, Serialize};
+use service_host::{MemoryAccount, Reservation, scan_pages, summarize_pages};
 use service_recipes::{missing_space_as_empty, scan_prefix, to_json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -104,7 +105,22 @@ pub(crate) async fn cached_topic(store: &LogStore, name: &str) -> Result<Arc<Top
 }
 
 pub(crate) async fn list_topics(store: &LogStore) -> Result<Vec<Arc<Topic>>, Error> {
-    let records = scan_prefix(&store.reader, keys::TOPICS).await?;
+    decode_visible_topics(&scan_prefix(&store.reader, keys::TOPICS).await?)
+}
+
+pub(crate) async fn summarize_topics(
+    store: &LogStore,
+    account: &MemoryAccount,
+    keep: &mut (dyn FnMut(&Topic) -> usize + Send),
+) -> Result<Reservation, Error> {
+    let mut keep_page = |records: Vec<client::Record>| {
+        decode_visible_topics(&records).map(|topics| topics.iter().map(|topic| keep(topic)).sum::<usize>())
+    };
+    let pages = scan_pages(&store.reader, client::Range::prefix(keys::TOPICS));
+    summarize_pages(account, pages, &mut keep_page).await
+}
+
+fn decode_visible_topics(records: &[client::Record]) -> Result<Vec<Arc<Topic>>, Error> {
     let topics = records.iter().map(decode_listed_topic);
     topics.filter(|topic| !topic.as_ref().is_ok_and(|topic| topic.is_reserved)).collect()
 }

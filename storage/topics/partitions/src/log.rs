@@ -219,6 +219,16 @@ impl Log {
         catalog::list_topics(&self.store).await
     }
 
+    /// Passes each topic to `keep`, by name, which returns how many bytes it has kept. Returns the reservation for those.
+    #[doc(hidden)]
+    pub async fn summarize_topics(
+        &self,
+        account: &service_host::MemoryAccount,
+        keep: &mut (dyn FnMut(&Topic) -> usize + Send),
+    ) -> Result<service_host::Reservation, Error> {
+        catalog::summarize_topics(&self.store, account, keep).await
+    }
+
     /// Raises a topic's number of partitions to `partitions`.
     ///
     /// # Errors
