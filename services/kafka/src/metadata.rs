@@ -386,3 +386,44 @@ fn cluster_operations(context: &RequestContext, is_requested: bool) -> i32 {
         Err(_) => DESCRIBE | DESCRIBE_CONFIGS,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::{Encoder, WireField};
+
+    /// A response for many topics holds little more than their names, and has the length that it announces.
+    #[tokio::test]
+    async fn many_topics_take_little_memory() {
+        const TOPICS: usize = 20_000;
+        let topology = client::ClusterTopology {
+            name: String::new(),
+            epoch: 0,
+            shards: 1,
+            limits: Default::default(),
+            nodes: Vec::new(),
+            groups: Vec::new(),
+            shard_groups: vec![proto::GroupId(1)],
+        };
+        let view = BrokerClusterView {
+            topology,
+            cluster_id: String::new(),
+            brokers: Vec::new(),
+            recent_brokers: Vec::new(),
+            is_failing_over: false,
+            is_idle: false,
+        };
+        let topic = |id: usize| ListedTopic {
+            name: id.to_string().into(),
+            id: 1,
+            partitions: 1,
+            operations: 0,
+            error_code: ErrorCode::None,
+        };
+        let mut encoder = Encoder::new(1, false);
+        describe_topics(1, &Arc::new(view), (0..TOPICS).map(topic).collect()).await.encode(&mut encoder);
+        assert!(encoder.held_bytes() < 100 * TOPICS);
+        let (length, bytes) = (encoder.encoded_bytes(), encoder.into_segments().concat());
+        assert!(bytes.len() == length && bytes.starts_with(&(TOPICS as i32).to_be_bytes()));
+    }
+}

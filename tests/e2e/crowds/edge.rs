@@ -74,11 +74,76 @@ async fn a_large_service_is_streamed() {
         (&consul, "GET /v1/health/service/big?passing", INSTANCES),
         (&consul, "GET /v1/health/state/critical", 1),
         (&consul, "GET /v1/health/node/flotilla", 2),
-        (&consul, "GET /v1/catalog/nodes", 1),
+        (&consul, "GET /v1/catalog/nodes?stale", 1),
     ] {
         assert_eq!(api.call(line, "").await.json().as_array().map(Vec::len), Some(count), "{line}");
     }
     assert_eq!(consul.call("GET /v1/catalog/services", "").await.json(), json!({"big": [], "consul": []}));
+    for (path, pointer, count) in [
+        ("catalog/node/Flotilla", "/Services", INSTANCES + 1),
+        ("catalog/node-services/flotilla", "/Services", INSTANCES + 1),
+        ("agent/services", "", INSTANCES + 1),
+        ("agent/checks", "", 1),
+        ("agent/members", "", 1),
+    ] {
+        let json = consul.call(&format!("GET /v1/{path}"), "").await.json();
+        let rows = json.pointer(pointer).unwrap();
+        let members = rows.as_object().map(serde_json::Map::len);
+        assert_eq!(rows.as_array().map(Vec::len).or(members), Some(count), "{path}");
+    }
+    assert_eq!(consul.call("GET /v1/agent/self", "").await.json()["Stats"]["agent"]["checks"], "1");
+    assert_eq!(consul.send("GET /v1/agent/service/unknown", "").await.status, 404);
+    assert_eq!(consul.send("GET /v1/agent/health/service/name/big?format=text", "").await.status, 503);
+    assert_eq!(nodes.api.call("GET /v1/registry", "").await.json()["big"]["instances"], INSTANCES + 1);
+}
+
+/// Nodes that exceed the memory of one request are listed whole.
+#[tokio::test(flavor = "multi_thread")]
+async fn many_nodes_are_streamed() {
+    const NODES: usize = 600;
+    let nodes = CrowdCluster::start(TargetNode::Single, Some("consul")).await;
+    let consul = Api::new(&nodes.address);
+    for id in 0..NODES {
+        let node =
+            json!({"Node": format!("n{id}"), "Address": "127.0.0.1", "NodeMeta": {"notes": filler(60_000)}});
+        consul.retry("PUT /v1/catalog/register", node).await;
+    }
+    assert_eq!(
+        consul.call("GET /v1/catalog/nodes", "").await.json().as_array().map(Vec::len),
+        Some(NODES + 1)
+    );
+    assert_eq!(consul.call("GET /v1/catalog/node/n1", "").await.json()["Node"]["Node"], "n1");
+}
+
+/// A transaction reads and deletes a tree that exceeds the memory of one request.
+#[tokio::test(flavor = "multi_thread")]
+async fn transaction_results_are_streamed() {
+    const KEYS: usize = 72;
+    let nodes = CrowdCluster::start(TargetNode::Single, Some("consul")).await;
+    let (consul, value) = (Api::new(&nodes.address), CONSUL_FILLER.repeat(170_000));
+    for key in 0..KEYS {
+        consul.call(&format!("PUT /v1/kv/big/{key}"), &value).await;
+    }
+    for (verb, count) in [("get-tree", KEYS), ("delete-tree", 0), ("get-tree", 0)] {
+        let reply = consul.call("PUT /v1/txn", json!([{"KV": {"Verb": verb, "Key": "big/"}}])).await.json();
+        let lengths =
+            reply["Results"].as_array().unwrap().iter().map(|row| row["KV"]["Value"].as_str().map(str::len));
+        assert_eq!(Vec::from_iter(lengths), vec![Some(680_000); count], "{verb}");
+    }
+}
+
+/// Jobs of several pages form one streamed list.
+#[tokio::test(flavor = "multi_thread")]
+async fn jobs_are_streamed() {
+    let nodes = CrowdCluster::start(TargetNode::Single, None).await;
+    let program = format!("cat # {}", "x".repeat(1_000));
+    for id in 0..40 {
+        let job = json!({"map": {"program": program}, "input": ["/in"], "output": format!("/out/{id}")});
+        nodes.api.retry(&format!("PUT /v1/mapreduce/jobs/j{id}"), job).await;
+    }
+    let list = nodes.api.call("GET /v1/mapreduce", "").await;
+    assert_eq!(list.header("transfer-encoding"), "chunked");
+    assert_eq!(list.json()["jobs"].as_array().map(Vec::len), Some(40));
 }
 
 /// Sessions that exceed the memory of one request are listed whole.
