@@ -12,9 +12,9 @@ use crate::routing::router::GroupRequestRouter;
 use crate::routing::routes::RoutingTable;
 use common::sort::SortIndirect;
 use common::task::join_all;
-use futures_util::StreamExt;
 use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use proto::{GroupId, NodeId};
 use std::collections::BTreeSet;
 use std::future::ready;
@@ -78,9 +78,13 @@ impl StallMonitor {
 
     async fn report_if_congested(&self, group: GroupId, leader: NodeId) {
         let host = &self.router.host;
-        if host.are_calls_congested(leader, self.probe_timeout).await
-            && self.is_narrower_than_other_voter(group, leader).await
-        {
+        // As at a leader, the probe runs while the wait may still end by itself.
+        let is_stalled = host.are_calls_congested(leader, self.probe_timeout).boxed().shared();
+        let is_narrow = async {
+            (host.are_calls_congested(leader, WAIT_MAX).await || is_stalled.clone().await)
+                && self.is_narrower_than_other_voter(group, leader).await
+        };
+        if join(is_stalled.clone(), is_narrow).await == (true, true) {
             // The leader probes its voters before it hands over.
             let (report, timeout) =
                 (proto::encode(&Request::ReportCongestion).into(), self.probe_timeout + TRANSFER_TIMEOUT);

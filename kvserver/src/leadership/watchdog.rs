@@ -110,11 +110,15 @@ impl RequestWaits {
 impl LeaderTransferHandler {
     /// Applies the rule for requests that wait at `reporter`. Whether any group has moved.
     pub(super) async fn handle_congestion_report(&self, reporter: NodeId) -> bool {
-        let groups = self.movable_groups();
-        let answers = self.probe_voters(&groups, LinkProbeKind::RoundTrip).await;
+        let (groups, wait) = (self.movable_groups(), ClientWait::Forwarded(reporter));
         let rates = self.lock_policy().send_rates;
-        self.apply_rule(&groups, ClientWait::Forwarded(reporter), rates, LinkProbeKind::RoundTrip, answers)
-            .await
+        let may_be_load = rates.would_fill(wait, TRANSFER_TIME_MAX);
+        let kind = if may_be_load { LinkProbeKind::Bandwidth } else { LinkProbeKind::RoundTrip };
+        // The reporter has measured this node's link, and probes of it would be the last to end.
+        let mut others = groups.clone();
+        others.iter_mut().for_each(|status| status.voters.retain(|voter| *voter != self.host.node()));
+        let answers = self.probe_voters(&others, kind).await;
+        self.apply_rule(&groups, wait, rates, kind, answers).await
     }
 
     /// For how long the regular calls of a quorum are overdue. They take the same way as forwarded requests.

@@ -294,6 +294,24 @@ async fn a_leader_behind_congested_calls_gives_way() {
     }
 }
 
+/// That also holds among distant voters.
+#[tokio::test(start_paused = true)]
+async fn a_distant_leader_behind_congested_calls_gives_way() {
+    let large = large_value();
+    for (ms, method, body) in [(300, Method::PUT, large), (200, Method::GET, "")] {
+        let (cluster, distant) = (Cluster::settled().await, round_trip(ms));
+        cluster.exchange(1, Method::PUT, "/v1/kv/large", large).await;
+        (1..=3).for_each(|node| cluster.set_links(node, distant));
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(cluster.leader(2).await.0, Some(1), "{ms} ms");
+        cluster.set_links(1, LinkConfig { delay_min: distant.delay_min, ..narrow_link() });
+        let began = Instant::now();
+        let reply = cluster.exchange(2, method, "/v1/kv/large?timeout=30000", body).await;
+        assert!(reply.status.is_success() && began.elapsed() <= OUTAGE_MAX, "{ms} ms: {:?}", began.elapsed());
+        cluster.tear_down().await;
+    }
+}
+
 /// The leader's link is compared with that of any voter that could take one of its groups, although the group that stalls first has
 /// none left.
 #[tokio::test(start_paused = true)]
