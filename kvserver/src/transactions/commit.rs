@@ -336,3 +336,21 @@ fn classify_rejection(error: Error) -> Result<CommitOutcome, TransactionAttemptF
         _ => Err(TransactionAttemptFailure::Final(error)),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::routing::router::tests::RouterHarness;
+    use crate::transactions::InternalShardClient;
+    use crate::transactions::coordinator::TransactionCoordinator;
+
+    /// A timeout alone does not earn a retry the bulk timeout, whose abandoned locks last longer.
+    #[tokio::test(start_paused = true)]
+    async fn a_retry_among_fast_groups_keeps_the_short_timeout() {
+        let harness = RouterHarness::start().await;
+        let execution = TransactionCoordinator::new(InternalShardClient::new(harness.router.clone()))
+            .new_execution(Instant::now() + Duration::from_secs(60), 7, None);
+        execution.has_timed_out.store(true, Ordering::Relaxed);
+        assert!(!execution.wait_for_groups_after_timeout(&[ShardId(0)], ShardId(2)).await.unwrap());
+    }
+}

@@ -212,9 +212,8 @@ impl Host {
             };
             let took = sent.elapsed().saturating_sub(round_trip);
             let per_unit = |time: Duration| time * unit as u32 / bytes as u32;
-            // However wide the link is, TCP may take a round trip in each direction to double its window.
-            let doublings = last_bytes.replace(bytes).map_or(0, |last| bytes.div_ceil(last).ilog2());
-            estimate = estimate.max(per_unit(took.saturating_sub(round_trip * 2 * doublings)));
+            let slow_start = round_trip * slow_start_round_trips(last_bytes.replace(bytes), bytes);
+            estimate = estimate.max(per_unit(took.saturating_sub(slow_start)));
             if !has_returned {
                 break;
             }
@@ -265,7 +264,34 @@ impl Host {
     }
 }
 
+/// What TCP may add to an echo of `bytes` after one of `last_bytes`, however wide the link is: each direction takes a round trip to
+/// double its window.
+fn slow_start_round_trips(last_bytes: Option<usize>, bytes: usize) -> u32 {
+    last_bytes.map_or(0, |last| 2 * bytes.div_ceil(last).ilog2())
+}
+
 /// A refusal has crossed the link too.
 fn is_answered(result: &Result<Bytes, CallError>) -> bool {
     matches!(result, Ok(_) | Err(CallError::Refused(_)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The discount covers the slow start of each message, with an initial window of ten segments (RFC 6928). Without growth there
+    /// is none.
+    #[test]
+    fn slow_start_is_discounted() {
+        let (mut window, mut last_bytes) = (14_600, None);
+        for bytes in BANDWIDTH_PROBE_BYTES {
+            let (mut left, mut flights) = (bytes, 0);
+            while left > 0 {
+                let sent = left.min(window);
+                (left, window, flights) = (left - sent, window + sent, flights + 1);
+            }
+            assert!(2 * (flights - 1) <= slow_start_round_trips(last_bytes.replace(bytes), bytes), "{bytes}");
+            assert_eq!([None, Some(bytes)].map(|last| slow_start_round_trips(last, bytes)), [0, 0]);
+        }
+    }
 }
