@@ -94,7 +94,12 @@ impl MemoryMeter {
             let meter = Self::with_reservation(account, reservation, (!is_last).then_some(spare_bytes));
             let result = work(meter.clone()).await;
             let refused_bytes = meter.0.lock().refused_bytes;
-            let Some(bytes) = refused_bytes.filter(|_| result.is_err() && !is_last) else { return result };
+            let Some(bytes) = refused_bytes.filter(|_| result.is_err() && !is_last) else {
+                if result.is_err() {
+                    meter.record_excess(account);
+                }
+                return result;
+            };
             drop((meter, result));
             let least = with_spare(bytes + bytes / 2 + RETRY_HEADROOM_BYTES);
             reserved = account.reserve_range(least..=with_spare(4 * bytes + RETRY_HEADROOM_BYTES)).await;
@@ -103,6 +108,15 @@ impl MemoryMeter {
                 // The headroom may exceed a shrunk budget, or the share that other classes leave, although the work fits.
                 reserved = account.reserve(with_spare(bytes)).await;
             }
+        }
+    }
+
+    /// Records a refusal if failed work has exceeded the working set limit. The budget records its own.
+    fn record_excess(&self, account: &MemoryAccount) {
+        let (bytes, bytes_max) = (self.peak_bytes(), self.bytes_max());
+        if bytes > bytes_max {
+            let detail = format!("{bytes} bytes needed, at most {bytes_max}");
+            account.record_refusal("a request exceeds the working set limit", remedy(bytes_max), &detail);
         }
     }
 
@@ -145,11 +159,10 @@ impl MemoryMeter {
 impl MeterState {
     fn cover(&mut self, total: usize) -> Result<(), Error> {
         if total > self.bytes_max {
-            let remedy = if self.bytes_max < BYTES_MAX { ", or raise memory_bytes_max" } else { "" };
             let why = format!(
-                "the request needs more than the {} MiB of memory that this node gives to one (the working set limit): \
-                 use fewer series or samples{remedy}",
-                self.bytes_max >> 20
+                "the request needs more than the {} MiB of memory that this node gives to one (the working set limit): {}",
+                self.bytes_max >> 20,
+                remedy(self.bytes_max)
             );
             return Err(Error::new(Code::BatchTooLarge, why));
         }
@@ -187,6 +200,13 @@ impl Meter for MemoryMeter {
     }
 }
 
+fn remedy(bytes_max: usize) -> &'static str {
+    match bytes_max < BYTES_MAX {
+        true => "use fewer series or samples, or raise memory_bytes_max",
+        false => "use fewer series or samples",
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -210,6 +230,23 @@ mod tests {
         };
         try_join_all((0..8).map(|_| grow_to(30))).await.unwrap();
         assert_eq!(grow_to(65).await.unwrap_err().code, Code::BatchTooLarge);
+    }
+
+    /// The working set limit is recorded with its setting, unless the work goes on in smaller parts.
+    #[tokio::test]
+    async fn the_working_set_limit_is_recorded() {
+        let memory = RequestMemory::with_capacity(64 << 20);
+        let account = memory.account("queries", MemoryClass::Read);
+        for recovers in [true, false] {
+            let work = |meter: MemoryMeter| async move {
+                let charged = meter.charge(65 << 20).map(drop);
+                if recovers { Ok(()) } else { charged }
+            };
+            assert_eq!(MemoryMeter::run(&account, work).await.is_ok(), recovers);
+        }
+        let refusals = memory.refusals().summaries();
+        assert_eq!((refusals.len(), refusals[0].source, refusals[0].count), (1, "queries", 1));
+        assert!(refusals[0].remedy.contains("memory_bytes_max"));
     }
 
     /// Alerts that each fit into the writers' share all finish while readers hold the rest, also if they collide.

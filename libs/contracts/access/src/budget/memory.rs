@@ -187,6 +187,13 @@ impl MemoryAccount {
         self.budget.lock_ledger().usage_of(self.id).held
     }
 
+    /// Records a request that a limit of the caller has refused before it reached the budget.
+    #[doc(hidden)]
+    pub fn record_refusal(&self, reason: &'static str, remedy: &str, detail: &dyn Display) {
+        let source = self.budget.lock_ledger().count_refusal(self.id);
+        self.budget.refusals.record(Refusal { kind: RefusalKind::Request, source, reason, remedy }, detail);
+    }
+
     /// A reservation of nothing, to [grow](Reservation::grow).
     pub fn empty(&self) -> Reservation {
         self.budget.empty(self.id, self.holder.clone().unwrap_or_default())
