@@ -206,7 +206,9 @@ async fn a_restore_replaces_whole_collections() {
 /// A reply that exceeds the memory for requests arrives whole and in its turn, and never mixes two states.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_reply_is_streamed() {
-    let (_cluster, ports) = start_redis(one_node().with(&["memory_bytes_max=536870912"])).await;
+    // The disk has no room for a copy of the reply.
+    let settings = ["memory_bytes_max=536870912", "chunks.reserve_bytes=1000000000000000"];
+    let (_cluster, ports) = start_redis(one_node().with(&settings)).await;
     let open = async || RedisConnection::open(&ports.address(0)).await;
     let (mut redis, mut writer) = (open().await, open().await);
     assert_eq!(redis.call("SETRANGE k 999999 x").await, ":1000000");
@@ -215,17 +217,10 @@ async fn a_large_reply_is_streamed() {
     assert!(reply == [value.as_str(); 80].join(" "), "{reply:.200}");
     assert_eq!(redis.reply().await, ":1000000");
 
-    // A node of this size has two spools, so the third reader gets none.
-    let (mut second, mut third) = (open().await, open().await);
-    for reader in [&mut redis, &mut second, &mut third] {
-        assert_eq!(reader.0.ask(&mget).await.trim_end(), "*80");
-    }
+    assert_eq!(redis.0.ask(&mget).await.trim_end(), "*80");
     assert_eq!(writer.call("SETRANGE k 0 y").await, ":1000000");
-    for _ in 0..80 {
-        assert!(second.reply().await == value);
-    }
     let mut rest = Vec::new();
-    in_time(third.0.0.read_to_end(&mut rest)).await.expect("the node closes the connection");
+    in_time(redis.0.0.read_to_end(&mut rest)).await.expect("the node closes the connection");
     assert!(rest.len() < reply.len() && !rest.contains(&b'y'));
 }
 

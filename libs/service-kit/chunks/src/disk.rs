@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use std::io;
 use std::ops::Range;
+use std::path::PathBuf;
 
 /// A directory tree. Paths are relative to its root, which is the empty path. Nothing is durable until it is synced.
 pub trait Disk: Send + Sync + 'static {
@@ -43,6 +44,12 @@ pub trait Disk: Send + Sync + 'static {
     fn free_space(&self) -> BoxFuture<'static, io::Result<(u64, Option<Inodes>)>> {
         let bytes = self.free_bytes();
         Box::pin(async move { Ok((bytes.await?, None)) })
+    }
+
+    /// The root's path, if it is in the local file system.
+    #[doc(hidden)]
+    fn local_root(&self) -> Option<PathBuf> {
+        None
     }
 }
 

@@ -7,6 +7,7 @@ use crate::node::{ChunkNode, Environment};
 use crate::ownerless::BlobOwners;
 use crate::pins::BlobPin;
 use crate::records::without_effect;
+use crate::scratch::ScratchSpace;
 use crate::status::{ChunkCensus, ChunkStatus, ChunkVerification, ReleasedBlobs};
 use crate::writer::BlobWriter;
 use crate::{census, checkpoint, chunk_hints, collector, download, losses, memory, ownerless, reader};
@@ -114,6 +115,12 @@ impl Chunks {
     pub fn count_as_read_ahead(&self, bytes: Bytes) -> Option<Bytes> {
         let permit = self.node.memory.try_reserve_read_ahead(bytes.len()..=bytes.len())?;
         Some(memory::attach(bytes, permit))
+    }
+
+    /// Temporary files on this node's disk; `None` on a simulated one.
+    #[doc(hidden)]
+    pub fn scratch_space(&self) -> Option<Arc<ScratchSpace>> {
+        self.node.scratch.clone()
     }
 
     /// The node's memory budget.

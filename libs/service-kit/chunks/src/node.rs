@@ -23,6 +23,7 @@ use crate::placement::Placement;
 use crate::read_window::ReadWindow;
 use crate::records::{Records, SPACE, without_effect};
 use crate::schedule::RepairSchedule;
+use crate::scratch::ScratchSpace;
 use crate::status::{ChunkCensus, ChunkStatus};
 use crate::store::ChunkStore;
 use bytes::Bytes;
@@ -72,6 +73,7 @@ pub(crate) struct ChunkNode {
     pub(crate) id: NodeId,
     pub(crate) config: Config,
     pub(crate) cluster: Arc<dyn Cluster>,
+    pub(crate) scratch: Option<Arc<ScratchSpace>>,
     pub(crate) store: ChunkStore,
     pub(crate) records: Records,
     pub(crate) schedule: Mutex<RepairSchedule>,
@@ -111,6 +113,7 @@ impl ChunkNode {
         let memory = ChunkMemory::new(cluster.request_memory());
         Self {
             id: node,
+            scratch: disk.local_root().map(|root| ScratchSpace::new(root, config.reserve_bytes)),
             store: ChunkStore::new(
                 disk,
                 config.clone(),

@@ -35,7 +35,6 @@ use crate::quota::StoredSize;
 use crate::read_cache::{ReadCache, ReadRequest, StoreKey};
 use crate::receipts::ledger::ReceiptLedger;
 use crate::reply::{REPLY_BYTES_MAX, Reply, total_reply_bytes};
-use crate::reply_spool::ReplySpools;
 use crate::script_host::SharedScriptState;
 use crate::size::KEYS_MAX;
 use crate::store::{RedisStore, cluster_error_reply, unanswered_error, within};
@@ -51,6 +50,7 @@ use bytes::Bytes;
 use client::{AuditPrincipal, Client, ClusterTime, Error, Value, WritePrecondition};
 use common::btree::CollectBTree;
 use futures_util::future::try_join_all;
+use service_host::chunks::{Chunks, ScratchSpace};
 use service_host::{BudgetHolder, Failure, Host, RequestMemory, Task, with_state};
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -83,7 +83,7 @@ pub struct CommandEngine {
     router: LaneRouter,
     new_lanes: Mutex<mpsc::UnboundedReceiver<NewLane>>,
     outage: Arc<OutageDetector>,
-    spools: ReplySpools,
+    scratch: Option<Arc<ScratchSpace>>,
 }
 
 /// How many items of a collection are read with its head; many commands then need no further read.
@@ -122,7 +122,7 @@ impl CommandEngine {
             router: LaneRouter::new(sender),
             new_lanes: Mutex::new(new_lanes),
             outage: Arc::default(),
-            spools: ReplySpools::new(host),
+            scratch: host.chunks().ok().and_then(Chunks::scratch_space),
         }
     }
 

@@ -117,6 +117,10 @@ impl Disk for LocalDisk {
             Ok((stats.f_bavail.saturating_mul(stats.f_frsize), Inodes::new(stats.f_favail, stats.f_files)))
         })
     }
+
+    fn local_root(&self) -> Option<PathBuf> {
+        Some(self.root.clone())
+    }
 }
 
 struct LocalFile {

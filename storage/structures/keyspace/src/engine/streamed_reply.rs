@@ -15,7 +15,7 @@ use crate::keyspace::scan_keys;
 use crate::read_cache::{ReadCache, cached_bytes};
 use crate::reply::Reply;
 use crate::reply_pages::{PagePosition, ReplyPage, read_page};
-use crate::reply_spool::{SpoolReader, SpoolWriter};
+use crate::reply_spool::ReplySpool;
 use crate::reservation::{HeldKeyReservations, RESERVED_HEADS_MAX};
 use crate::scan::ScanRequest;
 use crate::store::cluster_error_reply;
@@ -62,7 +62,7 @@ pub struct StreamedReply<'a> {
     hasher: RandomState,
     unsent: VecDeque<PlannedPage>,
     /// If there is one, it replaces `unsent`.
-    spool: Option<SpoolReader<'a>>,
+    spool: Option<ReplySpool>,
     /// Whether the first pass has stopped at a hash with expired fields.
     has_expired_fields: bool,
 }
@@ -112,12 +112,12 @@ impl<'a> StreamedReply<'a> {
             StreamedRead::Command(command) => Vec::from_iter(command.named_heads().take(RESERVED_HEADS_MAX)),
             StreamedRead::Keys(..) => Vec::new(),
         };
-        let first_key = heads.first().map(|head| head.1.as_slice()).unwrap_or_default();
+        let mut scratch = engine.scratch.clone();
         for attempt in 0..READ_ATTEMPTS_MAX {
             (self.spool, self.heads) = (None, None);
             self.unsent.clear();
             self.memory.shrink_to(0);
-            let spool = engine.spools.open(first_key, attempt > 0).await;
+            let spool = ReplySpool::open(scratch.clone(), attempt > 0).await;
             let mut reservations = HeldKeyReservations::new(engine.store.clone());
             if attempt > 0 && spool.is_some() && !heads.is_empty() {
                 reservations.reserve_in_turn(&heads).await.map_err(|error| cluster_error_reply(&error))?;
@@ -129,9 +129,10 @@ impl<'a> StreamedReply<'a> {
                 header = Box::pin(self.run_first_pass(spool)) => header,
             };
             reservations.release_heads().await;
-            // The writers that have waited would break a second pass.
-            let lacks_spool = is_reserved && header.is_ok() && self.spool.is_none();
-            if header.as_ref().err() != Some(&CHANGED) && !lacks_spool {
+            // The writers that have waited would break a second pass. They must not wait again for a disk that takes no spool.
+            if is_reserved && header.is_ok() && self.spool.is_none() {
+                scratch = None;
+            } else if header.as_ref().err() != Some(&CHANGED) {
                 return header;
             }
             self.remove_expired_fields().await;
@@ -151,7 +152,7 @@ impl<'a> StreamedReply<'a> {
         self.read_again(&page).await.map(Some)
     }
 
-    async fn run_first_pass(&mut self, spool: Option<SpoolWriter<'a>>) -> Result<Vec<u8>, Reply> {
+    async fn run_first_pass(&mut self, spool: Option<ReplySpool>) -> Result<Vec<u8>, Reply> {
         self.reset_heads().await.map_err(|error| cluster_error_reply(&error))?;
         // An error may stem from a change, too.
         let header = self.plan_pages(spool).await;
@@ -186,7 +187,7 @@ impl<'a> StreamedReply<'a> {
         Ok(())
     }
 
-    async fn plan_pages(&mut self, mut spool: Option<SpoolWriter<'a>>) -> Result<Vec<u8>, Reply> {
+    async fn plan_pages(&mut self, mut spool: Option<ReplySpool>) -> Result<Vec<u8>, Reply> {
         let (mut position, mut count, mut total) = (PagePosition::default(), 1, 0);
         loop {
             let (reply, next) = match self.read_within_memory(&position, count).await {
@@ -215,9 +216,7 @@ impl<'a> StreamedReply<'a> {
                 spool = writer.append(body).await;
             }
             let Some(next) = next else {
-                if let Some(writer) = spool {
-                    self.spool = writer.finish().await;
-                }
+                self.spool = spool;
                 return Ok(format!("{kind}{total}\r\n").into_bytes());
             };
             position = next;
