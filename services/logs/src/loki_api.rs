@@ -5,6 +5,7 @@
 
 mod admission;
 mod label_search;
+mod paging;
 mod parameters;
 mod queries;
 mod response;

@@ -4,7 +4,9 @@ use super::{LineNodes, batch_of, lose_segments};
 use futures_util::future::join_all;
 use service_host::{BudgetHolder, MemoryClass, RequestMemory};
 use service_lines::{Direction, LineQuery, LineStore, NewLine, Severity};
-use service_logql::{EntryRange, LogqlQuery, MetricQuery, StreamListing, StreamSelector};
+use service_logql::{
+    EntryRange, ListedPart, ListingPage, LogqlQuery, MetricQuery, StreamListing, StreamSelector,
+};
 use service_promql::{QUERY_TIMEOUT, QueryError, QueryResult};
 use service_series::MemoryMeter;
 use std::time::Duration;
@@ -257,4 +259,29 @@ async fn rules_count_refused_lines_once() {
     nodes.cluster.refuse_journals(false);
     nodes.append(1, "shop", &["a", "b", "b", "b"]).await;
     assert_eq!(count().await, 5);
+}
+
+/// The pages of a listing hold each item once and in order, however the lines have arrived.
+#[tokio::test(start_paused = true)]
+async fn listings_come_in_pages() {
+    let nodes = LineNodes::new(1);
+    for program in ["c", "a", "d", "ab", "c", "b", "a"] {
+        nodes.append(1, program, &["line"]).await;
+    }
+    let (store, meter, duration) = (nodes.store(1), meter(), Duration::from_secs(3_600));
+    for (part, label) in
+        [(ListedPart::Streams, "program"), (ListedPart::LabelValues("program".into()), "__name__")]
+    {
+        let (mut next, mut pages) = (Some(ListingPage::default()), Vec::new());
+        while let Some(mut page) = next {
+            page.part = part.clone();
+            let selectors = vec![StreamSelector::parse("{}").unwrap()];
+            let (listing, rest) =
+                page.load(&store, &meter, selectors, 0..i64::MAX, duration, 2).await.unwrap();
+            assert!(!listing.is_partial);
+            pages.push(Vec::from_iter(listing.streams.keys().filter_map(|it| it.get(label))).join(" "));
+            next = rest;
+        }
+        assert_eq!(pages, ["a ab", "b c", "d"]);
+    }
 }

@@ -1,24 +1,24 @@
 //! The routes that describe streams: their labels, the values of one, the streams themselves, and their size.
 
 use super::admission::run_request;
+use super::paging::{PageOutcome, UnreadPage, respond_in_pages};
 use super::parameters::{HOUR_MS, range_ns};
-use super::response::{ApiError, JsonWriter, LabelsJson, success};
+use super::response::{ApiError, JsonWriter, LabelsJson, json_response};
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::http::Uri;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
-use common::btree::CollectBTree;
+use futures_util::future::BoxFuture;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
 use service_host::{BudgetHolder, Host, ParameterDoc};
 use service_lines::LineStore;
-use service_logql::{StreamListing, StreamSelector, StreamVolume};
+use service_logql::{ListedPart, ListingPage, StreamListing, StreamSelector, StreamVolume};
 use service_promql::QueryError;
 use service_segments::run_blocking;
-use service_series::MemoryMeter;
-use std::io;
+use service_series::{MemoryMeter, PageSize};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -62,12 +62,7 @@ pub(super) async fn list_label_names(
     Extension(holder): Extension<BudgetHolder>,
     Query(request): Query<StreamsQuery>,
 ) -> Result<Response, ApiError> {
-    let write = |out: &mut JsonWriter, listing: &StreamListing| {
-        out.value(
-            &listing.streams.keys().flat_map(|labels| labels.iter()).map(|(name, _)| name).collect_set(),
-        )
-    };
-    StreamSearch::new(&host, request, Vec::new()).await?.respond(&host, &holder, write).await
+    StreamSearch::new(&host, request, Vec::new()).await?.respond(host, holder, ListedPart::LabelNames).await
 }
 
 pub(super) async fn list_label_values(
@@ -76,10 +71,10 @@ pub(super) async fn list_label_values(
     Path(name): Path<String>,
     Query(request): Query<StreamsQuery>,
 ) -> Result<Response, ApiError> {
-    let write = move |out: &mut JsonWriter, listing: &StreamListing| {
-        out.value(&listing.streams.keys().filter_map(|labels| labels.get(&name)).collect_set())
-    };
-    StreamSearch::new(&host, request, Vec::new()).await?.respond(&host, &holder, write).await
+    StreamSearch::new(&host, request, Vec::new())
+        .await?
+        .respond(host, holder, ListedPart::LabelValues(name))
+        .await
 }
 
 pub(super) async fn list_series(
@@ -108,10 +103,7 @@ pub(super) async fn list_series(
             return Err(ApiError::invalid_parameter(&name, &why));
         }
     }
-    let write = |out: &mut JsonWriter, listing: &StreamListing| {
-        out.array(listing.streams.keys(), |out, labels| out.value(&LabelsJson(labels)))
-    };
-    StreamSearch::new(&host, request, selectors).await?.respond(&host, &holder, write).await
+    StreamSearch::new(&host, request, selectors).await?.respond(host, holder, ListedPart::Streams).await
 }
 
 pub(super) async fn show_stats(
@@ -121,7 +113,7 @@ pub(super) async fn show_stats(
 ) -> Result<Response, ApiError> {
     let (host, search) = (&host, &StreamSearch::new(&host, request, Vec::new()).await?);
     run_request(host, &holder, |meter| async move {
-        let listing = search.load(host, &meter, STATS_DURATION).await?;
+        let (listing, _) = search.load(host, &meter, STATS_DURATION, PageSize::default()).await?;
         let sum = |(entries, bytes), it: &StreamVolume| (entries + it.entries, bytes + it.bytes);
         let (entries, bytes): (u64, u64) = listing.streams.values().fold((0, 0), sum);
         // Streams have no chunks of their own here.
@@ -135,10 +127,25 @@ pub(super) async fn show_stats(
     .await
 }
 
+#[derive(Clone)]
 struct StreamSearch {
     /// Never empty.
     selectors: Vec<String>,
     time_ns: Range<i64>,
+    page: ListingPage,
+}
+
+impl UnreadPage for StreamSearch {
+    fn read<'a>(
+        &'a self,
+        host: &'a Host,
+        meter: &'a MemoryMeter,
+        size: PageSize,
+    ) -> BoxFuture<'a, Result<PageOutcome, ApiError>> {
+        Box::pin(
+            async move { PageOutcome::of_divisible(self.write_page(host, meter, size).await, meter, size) },
+        )
+    }
 }
 
 impl StreamSearch {
@@ -150,7 +157,7 @@ impl StreamSearch {
         }
         let time_ns =
             range_ns(host, [&request.start, &request.end, &request.since], SINCE_DEFAULT_MS).await?;
-        Ok(Self { selectors, time_ns })
+        Ok(Self { selectors, time_ns, page: ListingPage::default() })
     }
 
     async fn load(
@@ -158,31 +165,53 @@ impl StreamSearch {
         host: &Host,
         meter: &MemoryMeter,
         duration: Duration,
-    ) -> Result<StreamListing, ApiError> {
+        size: PageSize,
+    ) -> Result<(StreamListing, Option<ListingPage>), ApiError> {
         let texts = self.selectors.clone();
         let parse =
             move || texts.iter().map(|text| StreamSelector::parse(text)).collect::<Result<_, QueryError>>();
         let selectors = run_blocking(parse).await??;
-        Ok(StreamListing::load(&LineStore::of(host), meter, selectors, self.time_ns.clone(), duration)
-            .await?)
+        let (store, time_ns) = (LineStore::of(host), self.time_ns.clone());
+        Ok(self.page.load(&store, meter, selectors, time_ns, duration, size.items_max()).await?)
     }
 
     async fn respond(
+        mut self,
+        host: Host,
+        holder: BudgetHolder,
+        part: ListedPart,
+    ) -> Result<Response, ApiError> {
+        self.page.part = part;
+        respond_in_pages(host, holder, Box::new(self)).await
+    }
+
+    async fn write_page(
         &self,
         host: &Host,
-        holder: &BudgetHolder,
-        write: impl Fn(&mut JsonWriter, &StreamListing) -> io::Result<()> + Clone + Send + Sync + 'static,
-    ) -> Result<Response, ApiError> {
-        run_request(host, holder, |meter| {
-            let write = write.clone();
-            async move {
-                let listing = self.load(host, &meter, LISTING_DURATION).await?;
-                success(&meter, listing.is_partial.then_some(PARTIAL_WARNING), move |out| {
-                    write(out, &listing)
-                })
-                .await
+        meter: &MemoryMeter,
+        size: PageSize,
+    ) -> Result<(Response, Option<Self>), ApiError> {
+        let (listing, next) = self.load(host, meter, LISTING_DURATION, size).await?;
+        let (is_first, is_last) = (self.page.is_first(), next.is_none());
+        let lists_streams = matches!(self.page.part, ListedPart::Streams);
+        let write = move |out: &mut JsonWriter| {
+            // All of it moves here, so that it stays counted as long as this thread runs.
+            let listing = &listing;
+            out.raw(if is_first { r#"{"status":"success","data":["# } else { "" })?;
+            for (index, item) in listing.streams.keys().enumerate() {
+                out.raw(if is_first && index == 0 { "" } else { "," })?;
+                match lists_streams {
+                    true => out.value(&LabelsJson(item))?,
+                    false => out.value(&item.name().unwrap_or_default())?,
+                }
             }
-        })
-        .await
+            match (is_last, listing.is_partial) {
+                (false, _) => Ok(()),
+                (true, false) => out.raw("]}"),
+                (true, true) => out.raw(&format!(r#"],"warnings":["{PARTIAL_WARNING}"]}}"#)),
+            }
+        };
+        let response = json_response(meter, write).await?;
+        Ok((response, next.map(|page| Self { page, ..self.clone() })))
     }
 }

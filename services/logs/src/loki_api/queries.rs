@@ -1,13 +1,13 @@
 //! `query` and `query_range`.
 
 use super::admission::run_request;
+use super::paging::{PageOutcome, UnreadPage, respond_in_pages};
 use super::parameters::{self, HOUR_MS, MILLISECOND_NS, duration_ms, now_ns, parse_query, range_ns, time_ns};
 use super::response::{ApiError, JsonWriter, LabelsJson, json_response, success};
 use axum::Extension;
-use axum::body::Body;
 use axum::extract::{Query, State};
 use axum::response::Response;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::future::BoxFuture;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use service_host::{BudgetHolder, Host};
@@ -100,75 +100,67 @@ pub(super) async fn range_query(
     );
     range.interval_ns =
         (duration_ms("interval", &request.interval)?.unwrap_or(0) * MILLISECOND_NS).unsigned_abs();
-    let (text, size) = (request.query, PageSize::default());
-    let first = RangePage { host, holder, text, step_ms, range, size, is_first: true };
-    let (response, next) = first.read().await?;
-    if next.is_none() {
-        return Ok(response);
-    }
-    // A page that fails breaks the response, so that no client takes a part for the whole.
-    let rest = stream::try_unfold(next, |page| async move {
-        let Some(page) = page else { return Ok::<_, axum::Error>(None) };
-        let (response, next) = page.read().await.map_err(|error| axum::Error::new(error.0))?;
-        Ok(Some((response.into_body().into_data_stream(), next)))
-    });
-    Ok(response.map(|first| Body::from_stream(first.into_data_stream().chain(rest.try_flatten()))))
+    respond_in_pages(
+        host,
+        holder,
+        Box::new(RangePage { text: request.query, step_ms, range, is_first: true }),
+    )
+    .await
 }
 
-/// A page of a range query that has yet to be read. A query for numbers has only one.
+/// A page of a range query. A query for numbers has only one.
 #[derive(Clone)]
 struct RangePage {
-    host: Host,
-    holder: BudgetHolder,
     text: String,
     step_ms: i64,
     range: EntryRange,
-    size: PageSize,
     is_first: bool,
 }
 
-enum PageOutcome {
-    /// With the next page.
-    Written(Box<(Response, Option<RangePage>)>),
-    /// With the size to try instead.
-    TooLarge(PageSize),
+impl UnreadPage for RangePage {
+    fn read<'a>(
+        &'a self,
+        host: &'a Host,
+        meter: &'a MemoryMeter,
+        size: PageSize,
+    ) -> BoxFuture<'a, Result<PageOutcome, ApiError>> {
+        Box::pin(self.evaluate(host, meter, size))
+    }
 }
 
 impl RangePage {
-    /// Also returns the next page.
-    async fn read(mut self) -> Result<(Response, Option<Self>), ApiError> {
-        loop {
-            let outcome = run_request(&self.host, &self.holder, |meter| self.try_read(meter)).await?;
-            match outcome {
-                PageOutcome::Written(page) => return Ok(*page),
-                PageOutcome::TooLarge(size) => self.size = size,
-            }
-        }
-    }
-
-    async fn try_read(&self, meter: MemoryMeter) -> Result<PageOutcome, ApiError> {
+    async fn evaluate(
+        &self,
+        host: &Host,
+        meter: &MemoryMeter,
+        size: PageSize,
+    ) -> Result<PageOutcome, ApiError> {
         match parse_query(&self.text).await? {
             LogqlQuery::Log(query) => {
-                let outcome = self.read_entries(&query, &meter).await;
-                outcome
-                    .or_else(|error| self.size.after_failure(&meter).map(PageOutcome::TooLarge).ok_or(error))
+                PageOutcome::of_divisible(self.read_entries(host, &query, meter, size).await, meter, size)
             }
             LogqlQuery::Metric(query) => {
                 let times_ms =
                     (self.range.time_ns.start / MILLISECOND_NS, self.range.time_ns.end / MILLISECOND_NS);
-                let matrix = query.range(&LineStore::of(&self.host), &meter, times_ms, self.step_ms).await?;
+                let matrix = query.range(&LineStore::of(host), meter, times_ms, self.step_ms).await?;
                 let write = |out: &mut JsonWriter, (labels, samples): (_, Vec<_>)| {
                     series(out, &labels, ["values", "[", "]"], &samples)
                 };
-                let response = result(&meter, "matrix", move |out| out.array(matrix, write)).await?;
-                Ok(PageOutcome::Written(Box::new((response, None))))
+                let response = result(meter, "matrix", move |out| out.array(matrix, write)).await?;
+                Ok(PageOutcome::Written(Box::new(response), None))
             }
         }
     }
 
-    async fn read_entries(&self, query: &LogQuery, meter: &MemoryMeter) -> Result<PageOutcome, ApiError> {
-        let (found, rest) =
-            query.entry_page(&LineStore::of(&self.host), meter, &self.range, self.size).await?;
+    /// Several pages may list the same stream. Grafana and logcli join the entries of all streams into one list.
+    async fn read_entries(
+        &self,
+        host: &Host,
+        query: &LogQuery,
+        meter: &MemoryMeter,
+        size: PageSize,
+    ) -> Result<(Response, Option<Self>), ApiError> {
+        let (found, rest) = query.entry_page(&LineStore::of(host), meter, &self.range, size).await?;
         let (is_first, is_last) = (self.is_first, rest.is_none());
         let write = move |out: &mut JsonWriter| {
             out.raw(if is_first {
@@ -183,9 +175,7 @@ impl RangePage {
             out.raw(if is_last { r#"],"stats":{}}}"# } else { "" })
         };
         let response = json_response(meter, write).await?;
-        let size = self.size.after_success(meter);
-        let next = rest.map(|range| Self { range, size, is_first: false, ..self.clone() });
-        Ok(PageOutcome::Written(Box::new((response, next))))
+        Ok((response, rest.map(|range| Self { range, is_first: false, ..self.clone() })))
     }
 }
 
@@ -195,7 +185,7 @@ async fn result(
     kind: &'static str,
     write: impl FnOnce(&mut JsonWriter) -> io::Result<()> + Send + 'static,
 ) -> Result<Response, ApiError> {
-    success(meter, None, move |out| {
+    success(meter, move |out| {
         out.raw(&format!(r#"{{"resultType":"{kind}","result":"#))?;
         write(out)?;
         out.raw(r#","stats":{}}"#)

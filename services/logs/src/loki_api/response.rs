@@ -150,16 +150,11 @@ impl io::Write for JsonWriter {
 /// A successful response whose `data` is what `write` writes.
 pub(super) async fn success(
     meter: &MemoryMeter,
-    warning: Option<&'static str>,
     write: impl FnOnce(&mut JsonWriter) -> io::Result<()> + Send + 'static,
 ) -> Result<Response, ApiError> {
     let write = move |out: &mut JsonWriter| {
         out.raw(r#"{"status":"success","data":"#)?;
         write(out)?;
-        if let Some(warning) = warning {
-            out.raw(r#","warnings":"#)?;
-            out.value(&[warning])?;
-        }
         out.raw("}")
     };
     json_response(meter, write).await

@@ -6,7 +6,7 @@ use crate::selector::{StreamCache, StreamSelector};
 use proto::Error;
 use service_lines::{LineConsumer, LineGroup, LineStore};
 use service_promql::QueryError;
-use service_series::{Labels, MemoryCharge, MemoryMeter};
+use service_series::{Labels, MemoryCharge, MemoryMeter, NAME_LABEL};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
@@ -38,6 +38,29 @@ pub struct StreamListing {
     memory: MemoryCharge,
 }
 
+/// What a listing keeps of each stream. It holds a label's name or value as labels that consist of that metric name.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub enum ListedPart {
+    /// All its labels.
+    #[default]
+    Streams,
+    /// Their names.
+    LabelNames,
+    /// The value of this one.
+    LabelValues(String),
+}
+
+/// A page of a sorted listing; by default the first. Each page reads the lines again.
+#[derive(Clone, Debug, Default)]
+pub struct ListingPage {
+    /// What is listed.
+    pub part: ListedPart,
+    after: Option<Labels>,
+    earlier_items: usize,
+    follows_partial_page: bool,
+}
+
 impl StreamListing {
     /// Lists the streams that match any of `selectors`, reading for about `duration` at most.
     ///
@@ -50,20 +73,61 @@ impl StreamListing {
         time_ns: Range<i64>,
         duration: Duration,
     ) -> Result<Self, QueryError> {
+        Ok(ListingPage::default().load(store, meter, selectors, time_ns, duration, usize::MAX).await?.0)
+    }
+}
+
+impl ListingPage {
+    /// Whether no item comes before it.
+    pub fn is_first(&self) -> bool {
+        self.after.is_none()
+    }
+
+    /// As [`StreamListing::load`] for at most `items_max` items. Also returns the next page.
+    ///
+    /// # Errors
+    /// As that.
+    pub async fn load(
+        &self,
+        store: &LineStore,
+        meter: &MemoryMeter,
+        selectors: Vec<StreamSelector>,
+        time_ns: Range<i64>,
+        duration: Duration,
+        items_max: usize,
+    ) -> Result<(StreamListing, Option<Self>), QueryError> {
         let selection = match &selectors[..] {
             [only] => only.selection(time_ns),
             _ => StreamSelector::default().selection(time_ns),
         };
-        let listing = Self { streams: BTreeMap::new(), is_partial: false, memory: meter.empty() };
-        let collector =
-            StreamCollector { selectors, deadline: Instant::now() + duration, listing, failure: None };
-        let collector = store.consume(&selection, collector).await?;
-        collector.failure.map_or(Ok(collector.listing), |error| Err(error.into()))
+        let collector = StreamCollector {
+            selectors,
+            page: self.clone(),
+            items_max,
+            has_more: false,
+            deadline: Instant::now() + duration,
+            listing: StreamListing { streams: BTreeMap::new(), is_partial: false, memory: meter.empty() },
+            failure: None,
+        };
+        let StreamCollector { mut listing, mut page, has_more, failure, .. } =
+            store.consume(&selection, collector).await?;
+        if let Some(error) = failure {
+            return Err(error.into());
+        }
+        page.after = listing.streams.keys().next_back().cloned();
+        page.earlier_items += listing.streams.len();
+        let is_cut = has_more && page.earlier_items >= STREAMS_MAX;
+        listing.is_partial |= is_cut || page.follows_partial_page;
+        page.follows_partial_page = listing.is_partial;
+        Ok((listing, (has_more && !is_cut).then_some(page)))
     }
 }
 
 struct StreamCollector {
     selectors: Vec<StreamSelector>,
+    page: ListingPage,
+    items_max: usize,
+    has_more: bool,
     deadline: Instant,
     listing: StreamListing,
     failure: Option<Error>,
@@ -85,12 +149,32 @@ impl StreamCollector {
             }
         }
         for (labels, volume) in streams.into_values().flatten() {
-            if !self.listing.streams.contains_key(&labels) {
-                self.listing.memory.add(labels.memory_bytes() + OVERHEAD_BYTES)?;
-            }
-            let total = self.listing.streams.entry(labels).or_default();
-            *total =
-                StreamVolume { entries: total.entries + volume.entries, bytes: total.bytes + volume.bytes };
+            let named = |text: &str| Labels::from_pairs([(NAME_LABEL, text)]);
+            let items = match &self.page.part {
+                ListedPart::Streams => vec![labels],
+                ListedPart::LabelNames => Vec::from_iter(labels.iter().map(|(name, _)| named(name))),
+                ListedPart::LabelValues(name) => Vec::from_iter(labels.get(name).map(named)),
+            };
+            items.into_iter().try_for_each(|item| self.insert(item, volume))?;
+        }
+        Ok(())
+    }
+
+    fn insert(&mut self, item: Labels, volume: StreamVolume) -> Result<(), Error> {
+        if self.page.after.as_ref().is_some_and(|after| item <= *after) {
+            return Ok(());
+        }
+        let StreamListing { streams, memory, .. } = &mut self.listing;
+        if !streams.contains_key(&item) {
+            memory.add(item.memory_bytes() + OVERHEAD_BYTES)?;
+        }
+        let total = streams.entry(item).or_default();
+        *total = StreamVolume { entries: total.entries + volume.entries, bytes: total.bytes + volume.bytes };
+        if streams.len() > self.items_max
+            && let Some((surplus, _)) = streams.pop_last()
+        {
+            memory.shrink(surplus.memory_bytes() + OVERHEAD_BYTES);
+            self.has_more = true;
         }
         Ok(())
     }
