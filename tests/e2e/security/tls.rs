@@ -1,8 +1,8 @@
 //! TLS: enabling it on a running cluster, and connecting to such a cluster.
 
 use crate::support::{
-    BackgroundLoad, Cli, ClusterExt, Connection, NodeExt, RunExt, TcpServer, certify, certify_as,
-    configure_tls, one_node, until,
+    BackgroundLoad, Cli, ClusterExt, Connection, NodeExt, TcpServer, certify, certify_as, configure_tls,
+    one_node, until,
 };
 use client::{Client, Config, Credentials, Error};
 use serde_json::json;
