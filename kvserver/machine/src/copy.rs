@@ -177,7 +177,16 @@ impl CopyTracker {
         let room = self.room.get_mut().unwrap_or_else(PoisonError::into_inner);
         let Some(bytes_max) = room.bytes_max else { return };
         room.taken_bytes = room.taken_bytes.saturating_add(bytes);
-        if room.taken_bytes > bytes_max {
+        if room.taken_bytes <= bytes_max {
+            return;
+        }
+        // Exports go first: only a takeover needs them, and they never shrink.
+        let exports = std::mem::take(self.exports.get_mut().unwrap_or_else(PoisonError::into_inner));
+        let with_exports = bytes_max.saturating_add(exports.values().map(|export| export.bytes).sum());
+        room.bytes_max = Some(with_exports);
+        if room.taken_bytes > with_exports {
+            // The next copies may take what these had. The room that was left would abort them at once.
+            let bytes_max = bytes_max.max(self.allocated_bytes());
             let room = CopyRoom { bytes_max: Some(bytes_max), taken_bytes: 0, was_exceeded: true };
             *self = Self { begun: self.begun, room: Mutex::new(room), ..Self::default() };
         }

@@ -8,7 +8,8 @@
 //! out; and no clock is involved: a stalled disk grants nothing.
 //!
 //! The machine also remembers each key that changes behind the copy, so even a delete takes memory. Once the node is short of
-//! that, the rest of the copy grants only its least share.
+//! that, the rest of the copy grants only its least share. If the machine aborts the copy even so, each further attempt grants half
+//! as much as the one before, so one of them ends, and their grants have a bounded sum.
 //!
 //! Everything that appends entries asks first: a leader's proposer, and a follower's append stream. A waiting follower does
 //! not reply, and its leader continues with the others: a slow disk slows only its own replica and, if that is the leader,
@@ -186,6 +187,7 @@ impl LogFlowControl {
             held_bytes,
             allowance,
             shortage_log_bytes_max: u64::MAX,
+            aborted_copies: 0,
         }
     }
 }
@@ -205,6 +207,8 @@ pub(crate) struct LogGrowthLimitGuard<'a> {
     allowance: LogGrowthAllowance,
     /// The log's bound for the sake of memory; `u64::MAX` unless the node was short of it during this copy.
     shortage_log_bytes_max: u64,
+    /// Each halves what a shortage grants.
+    aborted_copies: u32,
 }
 
 impl LogGrowthLimitGuard<'_> {
@@ -215,9 +219,11 @@ impl LogGrowthLimitGuard<'_> {
     }
 
     /// Withdraws the unused allowance, but for some slack. The shortage's end restores nothing: the changed keys are still held.
-    pub(crate) fn record_memory_shortage(&mut self) {
+    pub(crate) fn record_memory_shortage(&mut self, aborted_copies: u32) {
         if self.shortage_log_bytes_max == u64::MAX {
-            self.shortage_log_bytes_max = self.control.log_bytes().saturating_add(GROWTH_SLACK_BYTES);
+            self.aborted_copies = aborted_copies;
+            let slack = GROWTH_SLACK_BYTES.unbounded_shr(aborted_copies);
+            self.shortage_log_bytes_max = self.control.log_bytes().saturating_add(slack);
         }
     }
 
@@ -228,7 +234,8 @@ impl LogGrowthLimitGuard<'_> {
         }
         let log_bytes = (self.control.log_bytes)();
         self.allowance.record_copied_bytes(bytes, remaining, log_bytes);
-        self.shortage_log_bytes_max = self.shortage_log_bytes_max.saturating_add(bytes / LEAST_SHARE);
+        let granted = (bytes / LEAST_SHARE).unbounded_shr(self.aborted_copies);
+        self.shortage_log_bytes_max = self.shortage_log_bytes_max.saturating_add(granted);
         if remaining == 0 {
             self.allowance.finish_copy(log_bytes);
             self.shortage_log_bytes_max = u64::MAX;
@@ -356,12 +363,25 @@ mod tests {
         copy.record_copied(80 << 20, 80 << 20);
         assert!(granted_mib() > 20);
         for (remaining, expected) in [(64 << 20, 3), (48 << 20, 5)] {
-            copy.record_memory_shortage();
+            copy.record_memory_shortage(0);
             copy.record_copied(16 << 20, remaining);
             assert_eq!(granted_mib(), expected);
         }
         copy.record_copied(48 << 20, 0);
         assert!(granted_mib() > 20);
+    }
+
+    /// Steady writers cannot abort every snapshot: each attempt admits half as much, down to nothing.
+    #[test]
+    fn each_aborted_copy_halves_the_writes() {
+        let control = LogFlowControl::new(&config(), Box::new(|| 0));
+        let granted = [0, 1, 2, 99].map(|aborted_copies| {
+            let mut copy = control.limit_log_during_snapshot(0, 160 << 20, 0);
+            copy.record_memory_shortage(aborted_copies);
+            copy.record_copied(56 << 20, 104 << 20);
+            *control.log_bytes_max.borrow()
+        });
+        assert_eq!(granted, [8 << 20, 4 << 20, 2 << 20, 0]);
     }
 
     /// Data that grows while it is copied raises the bound: a writer that fills an empty machine need not wait for

@@ -106,6 +106,28 @@ fn copies_give_way_to_deletes() {
     }
 }
 
+/// An export gives way before a snapshot does, and the successor of an aborted snapshot gets its memory.
+#[test]
+fn snapshots_are_not_aborted_needlessly() {
+    let mut harness = MachineHarness::new();
+    let write = |harness: &mut MachineHarness, keys: std::ops::Range<u32>| {
+        for key in keys {
+            harness.write_unchecked(SpaceId::DEFAULT, S0, &put(format!("{key:0300}").as_bytes(), b""));
+        }
+    };
+    harness.machine.copies.start_tracking_changes(S0, proto::Epoch(9), proto::ShardCopyId(1));
+    write(&mut harness, 0..100);
+    harness.machine.renew_copy_room(0);
+    for (keys, is_aborted) in [(100..110, false), (110..500, true), (500..510, false)] {
+        let snapshot = harness.machine.copy_begin();
+        remaining_chunks(&mut harness.machine, snapshot, 1 << 20);
+        write(&mut harness, keys);
+        assert_eq!(harness.machine.is_copy_aborted(snapshot), is_aborted);
+        harness.machine.copy_end(snapshot);
+    }
+    assert!(harness.machine.exports().is_empty());
+}
+
 /// A tree continues above a deleted one of its name, also after a snapshot. A deletion that level 4 logged replays as it did.
 #[test]
 fn a_deleted_tree_leaves_a_tombstone() {

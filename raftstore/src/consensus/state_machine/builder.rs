@@ -76,7 +76,7 @@ impl SnapshotBuilder {
         if last.is_none_or(|last| last.index() != self.shared.applied_index()) {
             return false;
         }
-        let rebuilt = self.copy_machine(&slot, last).await.inspect_err(|error| {
+        let rebuilt = self.copy_machine(&slot, last, &mut 0).await.inspect_err(|error| {
             tracing::info!(group = %self.shared.group, %error, "snapshot was not rebuilt");
         });
         rebuilt.is_ok_and(|snapshot| snapshot.is_some())
@@ -176,6 +176,7 @@ impl SnapshotBuilder {
     async fn build_or_await_snapshot(&mut self) -> io::Result<OpenraftSnapshot> {
         let last_log_id = |snapshot: &SnapshotHandle| snapshot.meta.last_log_id;
         let before = self.snapshots.current_snapshot().as_ref().and_then(last_log_id);
+        let mut aborted_copies = 0;
         loop {
             let slot = self.snapshots.writer_slot_lock().acquire_for_build().await;
             if let Some(snapshot) =
@@ -184,7 +185,7 @@ impl SnapshotBuilder {
                 return Ok(OpenraftSnapshot { meta: snapshot.meta.clone(), snapshot });
             }
             let group = self.shared.group;
-            match self.copy_machine(&slot, None).await {
+            match self.copy_machine(&slot, None, &mut aborted_copies).await {
                 Ok(Some(made)) => return Ok(made),
                 Ok(None) => {
                     tracing::info!(%group, "snapshot given up: the leader sends one, memory is short, or values now move to files")
@@ -205,6 +206,7 @@ impl SnapshotBuilder {
         &self,
         slot: &SnapshotBuildGuard,
         only_at: Option<LogId>,
+        aborted_copies: &mut u32,
     ) -> Result<Option<OpenraftSnapshot>, StorageError> {
         if self.shared.is_loading() {
             return Err(StorageError::Refused("the replica could not load its snapshot".into()));
@@ -224,7 +226,10 @@ impl SnapshotBuilder {
         let (applied_before, waited_before) = (self.shared.applied_bytes(), self.flow.total_wait_time());
         let (meta, memory, covered_bytes) = loop {
             let outrun = began_with.is_some_and(|bytes: u64| copied > bytes.saturating_mul(COPY_ROUNDS_MAX));
-            let Some(step) = self.copy_next_batch(&copy, outrun) else { return Ok(None) };
+            let Some(step) = self.copy_next_batch(&copy, outrun) else {
+                *aborted_copies += u32::from(self.shared.lock_read().machine.is_copy_aborted(copy.copy));
+                return Ok(None);
+            };
             if only_at.is_some_and(|only_at| self.shared.lock_read().applied != Some(only_at)) {
                 return Ok(None);
             }
@@ -237,8 +242,10 @@ impl SnapshotBuilder {
                 sized = copied;
                 flow.update_data_size(self.shared.data_bytes());
             }
-            if self.snapshots.disk_reserve().write_admission().is_short_of(ScarceResourceKind::Memory) {
-                flow.record_memory_shortage();
+            if *aborted_copies > 0
+                || self.snapshots.disk_reserve().write_admission().is_short_of(ScarceResourceKind::Memory)
+            {
+                flow.record_memory_shortage(*aborted_copies);
             }
             flow.record_copied(copied - before, step.remaining);
             if let Some((meta, memory)) = step.end {
