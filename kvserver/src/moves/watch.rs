@@ -74,6 +74,13 @@ impl TestReplicaInspector {
         });
     }
 
+    /// Sets the room of a replica's copies, as the memory limit does. Returns whether they were aborted since the last call.
+    #[doc(hidden)]
+    pub fn renew_copy_room(&self, group: GroupId, bytes: u64) -> bool {
+        let renew = |machine: &KvMachine| machine.renew_copy_room(bytes);
+        self.replicas.get(group).is_some_and(|replica| replica.group.read_stale(renew))
+    }
+
     /// The shards whose changes this node tracks, by group.
     pub fn exports(&self) -> Vec<(GroupId, ShardId)> {
         let replicas = self.replicas.all().into_iter();
