@@ -31,6 +31,9 @@ const HANDSHAKE: u8 = 0x16;
 /// retransmitted after 200 ms and a few round trips.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_millis(300);
 
+/// The encrypted bytes that wait in memory for a client that does not read: one record. rustls keeps four, which no budget counts.
+pub(crate) const UNSENT_BYTES_MAX: usize = 16 << 10;
+
 /// An accepted connection that detects whether its client uses TLS.
 pub struct MaybeTlsStream<S> {
     phase: TlsDetectionState<S>,
@@ -136,7 +139,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
                         self.phase = TlsDetectionState::Broken;
                         return Poll::Ready(Err(plaintext_rejected_error()));
                     }
-                    let TlsDetectionState::New { stream, config, .. } =
+                    let TlsDetectionState::New { stream, config, audience, .. } =
                         std::mem::replace(&mut self.phase, TlsDetectionState::Broken)
                     else {
                         unreachable!("the phase was just matched")
@@ -147,7 +150,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
                         }
                         true => TlsDetectionState::Plain(stream),
                         false => {
-                            TlsDetectionState::Handshaking(Box::new(TlsAcceptor::from(config).accept(stream)))
+                            let handshake = TlsAcceptor::from(config).accept_with(stream, |connection| {
+                                if audience == TlsListenerAudience::Clients {
+                                    connection.set_buffer_limit(Some(UNSENT_BYTES_MAX));
+                                }
+                            });
+                            TlsDetectionState::Handshaking(Box::new(handshake))
                         }
                     };
                 }

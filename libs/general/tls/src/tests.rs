@@ -1,5 +1,6 @@
 //! Both ends of real handshakes, on streams in memory.
 
+use crate::server_stream::UNSENT_BYTES_MAX;
 use crate::{
     CertificateFiles, Error, MaybeTlsStream, Tls, TlsListenerAudience, TlsMode, TlsSettings,
     client_config_with_ca, explain_tls_error,
@@ -414,6 +415,25 @@ async fn a_broken_handshake_is_an_error() {
     drop(near);
     assert!(accepted.read(&mut [0; 8]).await.is_err());
     assert!(accepted.read(&mut [0; 8]).await.is_err());
+}
+
+/// A client that stops reading holds one record of the server's memory.
+#[tokio::test(start_paused = true)]
+async fn a_stalled_client_holds_one_record() {
+    const SOCKET_BYTES: usize = 4 << 10;
+    let folder = tempfile::tempdir().unwrap();
+    let files = create_identity(folder.path(), "one");
+    let tls = Tls::new(TlsMode::Required, files.clone()).unwrap();
+    let (near, far) = duplex(SOCKET_BYTES);
+    let mut accepted = MaybeTlsStream::new(far, &tls, TlsListenerAudience::Clients);
+    let connecting = client(&files).unwrap().connect(ServerName::try_from("node").unwrap(), near);
+    let (connected, greeted) = tokio::join!(connecting, accepted.write_all(b"hello"));
+    let (_stalled, ()) = (connected.unwrap(), greeted.unwrap());
+    let mut taken = 0;
+    while let Ok(written) = timeout(Duration::from_secs(1), accepted.write(&[0; 1 << 10])).await {
+        taken += written.unwrap();
+    }
+    assert!((SOCKET_BYTES..=SOCKET_BYTES + UNSENT_BYTES_MAX).contains(&taken), "{taken}");
 }
 
 /// The greeting that a client reads, in plaintext or with TLS started after `late`; `None` if it reads none.
