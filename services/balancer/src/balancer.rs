@@ -31,7 +31,7 @@ pub(crate) struct BalancerState {
     table: RwLock<Arc<RoutingTable>>,
     kept: Mirror<ActiveConfig>,
     drains: Mirror<(String, String)>,
-    catalogue: RegistryCache,
+    catalogue: Arc<RegistryCache>,
     pub(crate) budget: RetryBudget,
     pub(crate) backlog: BacklogMemory,
     /// Counts of the balancer's own responses, by status.
@@ -47,7 +47,7 @@ impl BalancerState {
             table: RwLock::default(),
             kept: Mirror::new(ActiveConfig::from_record),
             drains: Mirror::new(parse_drain),
-            catalogue: RegistryCache::default(),
+            catalogue: host.shared(),
             budget: RetryBudget::default(),
             backlog: BacklogMemory::new(host.memory()),
             count_rejection: Mutex::default(),
@@ -120,7 +120,7 @@ impl BalancerState {
                 && let Some(ActiveConfig { revision, config }) = &readable
             {
                 let before = self.routing_table();
-                let serve = |service: &str| self.catalogue.programs(service).unwrap_or_default();
+                let serve = |service: &str| self.catalogue.iter_instances(Some(service));
                 let table = RoutingTable::new(*revision, config, self.drained_upstreams(), &before, serve);
                 if *revision != before.revision {
                     tracing::info!(node = %self.host.node(), revision, "balancer follows a new configuration");

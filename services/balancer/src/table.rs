@@ -71,12 +71,12 @@ struct PoolUpstreams {
 impl RoutingTable {
     /// Builds the table of `document`; `serve` lists a service's instances. Backend, traffic and rate limiter state carries over from
     /// `before`.
-    pub(crate) fn new(
+    pub(crate) fn new<I: IntoIterator<Item = InstanceWithHealth>>(
         revision: u64,
         document: &ConfigDocument,
         drained: DrainedUpstreams,
         before: &Self,
-        serve: impl Fn(&str) -> Vec<InstanceWithHealth>,
+        serve: impl Fn(&str) -> I,
     ) -> Self {
         let ConfigDocument { config, trusts, checks, .. } = document;
         let mut table =
@@ -217,7 +217,10 @@ fn is_path_under(path: &str, above: &str) -> bool {
         .is_some_and(|rest| rest.is_empty() || above.ends_with('/') || rest.starts_with('/'))
 }
 
-fn registry_upstreams(programs: Vec<InstanceWithHealth>, tag: Option<&String>) -> PoolUpstreams {
+fn registry_upstreams(
+    programs: impl IntoIterator<Item = InstanceWithHealth>,
+    tag: Option<&String>,
+) -> PoolUpstreams {
     let mut upstreams = PoolUpstreams::default();
     for program in programs {
         let registration = &program.instance.registration;

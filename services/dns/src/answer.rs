@@ -115,7 +115,7 @@ impl<'a> RecordResolver<'a> {
         let mut answers = self.address_records(name, kind, std::slice::from_ref(&node.endpoint));
         if matches!(kind, RecordType::TXT | RecordType::ANY) {
             // A text that is empty or too long for a record is left out.
-            let texts = node.texts.iter().filter(|text| !text.is_empty());
+            let texts = node.texts(&self.zone.catalogue).into_iter().filter(|text| !text.is_empty());
             let texts = texts.filter_map(|text| TXT::try_new(text.as_bytes().chunks(TEXT_BYTES_MAX)).ok());
             answers.extend(texts.map(|text| new_record(name, RData::TXT(text))));
         }
@@ -124,22 +124,22 @@ impl<'a> RecordResolver<'a> {
 
     /// The instances of a service that have the tag and are not critical.
     fn healthy_endpoints(self, name: &Name, service: &str, tag: Option<&str>) -> Vec<RegisteredEndpoint> {
-        let mut programs = self.zone.service_instances(service);
-        if programs.is_empty() && service == SERVERS_SERVICE && tag.is_none() {
+        let mut programs = self.zone.service_instances(service).peekable();
+        if programs.peek().is_none() && service == SERVERS_SERVICE && tag.is_none() {
             return self.zone.server_endpoints();
         }
-        if let Some(tag) = tag {
-            let has_tag = |program: &InstanceWithHealth| {
-                program.instance.registration.tags.iter().any(|known| known.eq_ignore_ascii_case(tag))
-            };
-            // `_udp` is a tag to Consul, and a protocol to RFC 2782: it selects all instances if none has that tag.
-            let is_protocol = tag == "udp" && name.iter().any(|label| label.eq_ignore_ascii_case(b"_udp"));
-            if !is_protocol || programs.iter().any(has_tag) {
-                programs.retain(has_tag);
-            }
-        }
-        let healthy = programs.iter().filter(|program| program.health != HealthStatus::Critical);
-        healthy.filter_map(|program| instance_endpoint(program, name)).collect()
+        let has_tag = |program: &InstanceWithHealth| {
+            let tags = &program.instance.registration.tags;
+            tag.is_none_or(|tag| tags.iter().any(|known| known.eq_ignore_ascii_case(tag)))
+        };
+        // `_udp` is a tag to Consul, and a protocol to RFC 2782: it selects all instances if none has that tag.
+        let selects_all = tag == Some("udp")
+            && name.iter().any(|label| label.eq_ignore_ascii_case(b"_udp"))
+            && !self.zone.service_instances(service).any(|program| has_tag(&program));
+        programs
+            .filter(|program| program.health != HealthStatus::Critical && (selects_all || has_tag(program)))
+            .filter_map(|program| instance_endpoint(&program, name))
+            .collect()
     }
 
     fn srv_records(

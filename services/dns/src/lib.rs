@@ -56,8 +56,8 @@ impl Service for Dns {
         })]
     }
 
-    fn parts(&self, _host: &Host) -> Parts {
-        let zone = Arc::new(ZoneRegistryCache::default());
+    fn parts(&self, host: &Host) -> Parts {
+        let zone = Arc::new(ZoneRegistryCache::new(host));
         let (by_datagram, by_connection) = (zone.clone(), zone.clone());
         let servers = with_state(&zone, async |zone, host| zone.follow_servers(&host).await);
         let follow = with_state(&zone, async |zone, host| zone.follow_registry(&host).await);

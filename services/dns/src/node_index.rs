@@ -4,7 +4,7 @@ use crate::endpoint::{AddressOrHostName, RegisteredEndpoint};
 use crate::query_name::canonical_name;
 use hickory_proto::rr::Name;
 use serde_json::Value;
-use service_registry_engine::RegistrySnapshot;
+use service_registry_engine::RegistryCache;
 use std::collections::HashMap;
 use std::net::IpAddr;
 
@@ -12,8 +12,16 @@ use std::net::IpAddr;
 #[derive(Debug)]
 pub(crate) struct CatalogNode {
     pub(crate) endpoint: RegisteredEndpoint,
+    name: String,
+}
+
+impl CatalogNode {
     /// Its metadata as the texts of TXT records.
-    pub(crate) texts: Vec<String>,
+    pub(crate) fn texts(&self, cache: &RegistryCache) -> Vec<String> {
+        let machines = cache.snapshot_of([(None, self.name.clone())]).machines;
+        let meta = machines.values().filter_map(|machine| machine.more.get("Meta")?.as_object()).flatten();
+        meta.filter_map(|(key, value)| Some(format_txt_attribute(key, value.as_str()?))).collect()
+    }
 }
 
 /// See the module.
@@ -26,23 +34,17 @@ pub(crate) struct NodeLookupIndex {
 }
 
 impl NodeLookupIndex {
-    pub(crate) fn new(snapshot: &RegistrySnapshot) -> Self {
+    pub(crate) fn new(cache: &RegistryCache) -> Self {
         let mut index = Self::default();
-        for (name, machine) in &snapshot.machines {
-            let address = machine.more.get("Address").and_then(Value::as_str);
-            let Some(endpoint) =
-                address.and_then(|address| RegisteredEndpoint::new(address, 0, &machine.more))
-            else {
-                continue;
-            };
-            index.add_name(&endpoint, name, "node");
-            let meta = machine.more.get("Meta").and_then(Value::as_object).into_iter().flatten();
-            let texts =
-                meta.filter_map(|(key, value)| Some(format_txt_attribute(key, value.as_str()?))).collect();
-            index.nodes.insert(name.to_ascii_lowercase(), CatalogNode { endpoint, texts });
-        }
-        for program in &snapshot.programs {
-            if let Some(endpoint) = RegisteredEndpoint::from_instance(program) {
+        cache.visit_machines(|name, fields| {
+            let address = fields.get("Address").and_then(Value::as_str);
+            if let Some(endpoint) = address.and_then(|address| RegisteredEndpoint::new(address, 0, fields)) {
+                index.add_name(&endpoint, &name, "node");
+                index.nodes.insert(name.to_ascii_lowercase(), CatalogNode { endpoint, name });
+            }
+        });
+        for program in cache.iter_instances(None) {
+            if let Some(endpoint) = RegisteredEndpoint::from_instance(&program) {
                 index.add_name(&endpoint, &program.instance.service, "service");
             }
         }

@@ -22,7 +22,7 @@ const INDEX_REUSE_FACTOR: u32 = 10;
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct ZoneRegistryCache {
-    catalogue: RegistryCache,
+    pub(crate) catalogue: Arc<RegistryCache>,
     /// The host's pause count when the last listing began, once that has ended or timed out.
     listed_after_pauses: watch::Sender<u64>,
     /// The cluster's own nodes, with their HTTP ports; empty until they are listed.
@@ -39,12 +39,16 @@ struct CachedNodeIndex {
 }
 
 impl ZoneRegistryCache {
+    pub(crate) fn new(host: &Host) -> Self {
+        Self { catalogue: host.shared(), ..Self::default() }
+    }
+
     /// Keeps the catalogue up to date. The host starts this again after each pause.
     pub(crate) async fn follow_registry(&self, host: &Host) -> Result<(), Failure> {
         let (client, pauses) = (host.client().space(SPACE), host.pause_count());
         let mut changes = self.catalogue.changes();
         let publish = async {
-            // The first change that `follow` makes is its listing.
+            // A pause restarts all followers of the cache, so the next change is a listing.
             if timeout(LISTING_WAIT_MAX, changes.changed()).await.is_err() {
                 tracing::debug!("the registry has not been read yet; DNS answers may be stale");
             }
@@ -92,10 +96,9 @@ impl ZoneRegistryCache {
     }
 
     /// The instances of all services that have this name in any case.
-    pub(crate) fn service_instances(&self, service: &str) -> Vec<InstanceWithHealth> {
+    pub(crate) fn service_instances(&self, service: &str) -> impl Iterator<Item = InstanceWithHealth> {
         let names = self.catalogue.service_spellings(service);
-        // A registered name is never refused.
-        names.iter().flat_map(|name| self.catalogue.programs(name).unwrap_or_default()).collect()
+        names.into_iter().flat_map(move |name| self.catalogue.iter_instances(Some(&name)))
     }
 
     pub(crate) fn server_endpoints(&self) -> Vec<RegisteredEndpoint> {
@@ -108,7 +111,7 @@ impl ZoneRegistryCache {
         let (changes, started) = (*self.catalogue.changes().borrow(), Instant::now());
         let usable = cached.take().filter(|cached| cached.changes == changes || started < cached.kept_until);
         let current = usable.unwrap_or_else(|| {
-            let index = Arc::new(NodeLookupIndex::new(&self.catalogue.snapshot()));
+            let index = Arc::new(NodeLookupIndex::new(&self.catalogue));
             CachedNodeIndex {
                 index,
                 changes,

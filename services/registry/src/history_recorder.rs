@@ -75,21 +75,19 @@ fn apply_changes(
     history: &SharedHealthHistory,
     changed: Option<Vec<(String, String)>>,
 ) {
-    let snapshot = match &changed {
-        Some(names) => {
-            cache.snapshot_of(names.iter().cloned().map(|(service, instance)| (Some(service), instance)))
-        }
-        None => cache.snapshot(),
-    };
     let mut history = history.lock();
-    match changed {
-        Some(names) => {
-            names.iter().for_each(|(service, instance)| history.set_unregistered(service, instance))
+    let Some(names) = changed else {
+        history.set_all_unregistered();
+        for found in cache.iter_instances(None) {
+            history.set_health(found.instance.service, found.instance.instance, found.health);
         }
-        None => history.set_all_unregistered(),
-    }
-    for found in snapshot.programs {
-        history.set_health(found.instance.service, found.instance.instance, found.health);
+        return;
+    };
+    for (service, instance) in names {
+        match cache.snapshot_of([(Some(service.clone()), instance.clone())]).programs.pop() {
+            Some(found) => history.set_health(service, instance, found.health),
+            None => history.set_unregistered(&service, &instance),
+        }
     }
 }
 

@@ -6,8 +6,8 @@ use client::{Client, Config, Http, Request, Response, Transport, TransportError}
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use service_registry::{
-    Check, CheckResult, CheckSubject, HealthStatus, Instance, Registration, Registry, SPACE,
-    is_owner_conflict,
+    Check, CheckResult, CheckSubject, CheckWithInitialResult, HealthStatus, Instance, Registration, Registry,
+    SPACE, is_owner_conflict,
 };
 use service_work::{WorkClient, Worker, WorkerConfig};
 use std::process::Stdio;
@@ -288,6 +288,44 @@ async fn a_worker_outlives_its_namesake(cluster: &Cluster, client: &Client) {
         is_listed().await;
     };
     Worker::new(client, config, Vec::new()).run(scenario).await.expect("the worker runs");
+}
+
+/// Registers a critical instance of `web` before each request.
+#[derive(Debug)]
+struct InstanceAdder(Http, Registry);
+
+impl Transport for InstanceAdder {
+    fn send<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Response, TransportError>> {
+        Box::pin(async move {
+            let name = self.1.instances("web").await.expect("listed").len().to_string();
+            let check = serde_json::from_value(json!({"ttl_ms": 600_000})).expect("a check");
+            let critical = CheckResult::new(HealthStatus::Critical, "");
+            let checks = [CheckWithInitialResult::new("alive".into(), check, critical, Default::default())];
+            let registration = at(80, Duration::ZERO);
+            self.1
+                .register_with_checks("web", &name, &registration, &checks, |_| Some(Default::default()))
+                .await
+                .expect("registered");
+            self.0.send(request).await
+        })
+    }
+}
+
+/// An instance that is added between the pages of a snapshot never appears without its checks.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_instance_added_during_a_read_has_its_checks() {
+    let cluster = Cluster::start(one_node()).await;
+    let writer = Registry::new(cluster.patient_client().await.space(SPACE));
+    let large =
+        Registration { meta: [("notes".into(), "x".repeat(60_000))].into(), ..at(80, Duration::ZERO) };
+    for id in 0..8 {
+        writer.register("large", &id.to_string(), &large).await.unwrap();
+    }
+    let transport = Arc::new(InstanceAdder(Http::new(&Config::default()).unwrap(), writer));
+    let builder = Client::builder().seeds(cluster.seeds()).deadline(TEST_TIMEOUT).transport(transport);
+    let reader = Registry::new(builder.connect().await.unwrap().space(SPACE));
+    let added = reader.snapshot().await.unwrap().programs.split_off(8);
+    assert!(!added.is_empty() && added.iter().all(|it| it.health == HealthStatus::Critical), "{added:?}");
 }
 
 /// Removes the instance `a` of `web` before each read of checks.

@@ -42,6 +42,20 @@ struct SizedEntry<T> {
     stored_bytes: usize,
 }
 
+/// How a listing differs from the mirror. Only this is held beside the mirror, which may take most of a node's memory.
+struct ListingDiff<T> {
+    changed: BTreeMap<Vec<u8>, SizedEntry<T>>,
+    removed: Vec<Vec<u8>>,
+    /// The last key of the previous page.
+    after: Option<Vec<u8>>,
+}
+
+impl<T> Default for ListingDiff<T> {
+    fn default() -> Self {
+        Self { changed: BTreeMap::new(), removed: Vec::new(), after: None }
+    }
+}
+
 impl<T> Mirror<T> {
     /// An empty mirror, which [`follow`](Self::follow) fills.
     pub fn new(read: fn(&Record) -> Option<T>) -> Self {
@@ -55,7 +69,7 @@ impl<T> Mirror<T> {
             match error {
                 // The space does not exist yet.
                 Error::Rejected { code: Code::UnknownSpace, .. } => {
-                    self.replace_all_records(Vec::new());
+                    self.apply_listing(ListingDiff::default());
                     client.pause_for_missing_space(PAUSE).await;
                     continue;
                 }
@@ -74,7 +88,11 @@ impl<T> Mirror<T> {
         loop {
             if !is_listed {
                 // The watch reports every change since its start.
-                self.replace_all_records(client.scan(Range::prefix(prefix)).collect(usize::MAX).await?);
+                let (mut scan, mut diff) = (client.scan(Range::prefix(prefix)), ListingDiff::default());
+                while let Some(page) = scan.next_page().await? {
+                    self.compare_page(&page.records, &mut diff);
+                }
+                self.apply_listing(diff);
             }
             match watch.next().await {
                 Ok(batch) => {
@@ -95,10 +113,37 @@ impl<T> Mirror<T> {
         Some(SizedEntry { entry, stored_bytes: record.key.len() + record.value.len() })
     }
 
-    fn replace_all_records(&self, records: Vec<Record>) {
-        let items =
-            records.into_iter().filter_map(|record| Some((record.key.to_vec(), self.decode_entry(&record)?)));
-        *self.items.write() = items.collect();
+    /// Adds the next page of a listing to `diff`.
+    fn compare_page(&self, records: &[Record], diff: &mut ListingDiff<T>) {
+        let Some(last) = records.last() else { return };
+        let (items, after) = (self.items.read(), diff.after.replace(last.key.to_vec()));
+        let start = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        let mut known = items.range::<[u8], _>((start, Bound::Unbounded)).peekable();
+        for record in records {
+            let mut is_unchanged = false;
+            while let Some((key, item)) = known.next_if(|(key, _)| key[..] <= record.key[..]) {
+                is_unchanged = key[..] == record.key[..] && item.entry.revision == record.revision;
+                if !is_unchanged {
+                    diff.removed.push(key.clone());
+                }
+            }
+            if !is_unchanged && let Some(entry) = self.decode_entry(record) {
+                diff.changed.insert(record.key.to_vec(), entry);
+            }
+        }
+    }
+
+    /// Readers see a complete listing at once.
+    fn apply_listing(&self, diff: ListingDiff<T>) {
+        let mut items = self.items.write();
+        while items.last_key_value().map(|(key, _)| key) > diff.after.as_ref() {
+            items.pop_last();
+        }
+        for key in &diff.removed {
+            items.remove(key.as_slice());
+        }
+        items.extend(diff.changed);
+        drop(items);
         self.journal.lock().mark_all_keys_changed();
         self.changes.send_modify(|changes| *changes += 1);
     }
@@ -220,18 +265,36 @@ mod tests {
         }
     }
 
+    fn record(key: &'static str, revision: u64) -> Record {
+        Record { key: key.into(), value: "7".into(), version: Version(1), revision: Revision(revision) }
+    }
+
+    /// A listing holds no second copy of unchanged values, and removes keys before, between and after its pages.
+    #[test]
+    fn a_listing_holds_only_changes() {
+        let mirror = Mirror::new(|record| Some(record.revision.0).filter(|revision| *revision != 9));
+        let list = |records: &[Record]| {
+            let (mut diff, mut seen) = (ListingDiff::default(), Vec::new());
+            records.chunks(2).for_each(|page| mirror.compare_page(page, &mut diff));
+            let held = diff.changed.len();
+            mirror.apply_listing(diff);
+            mirror.each("", |key, item| seen.push((key[0], item.value)));
+            (held, seen)
+        };
+        assert_eq!(list(&["a", "b", "c", "d", "f", "g", "h"].map(|key| record(key, 1))).0, 7);
+        let again = [record("b", 1), record("c", 2), record("e", 1), record("f", 9), record("g", 1)];
+        assert_eq!(list(&again), (2, vec![(b'b', 1), (b'c', 2), (b'e', 1), (b'g', 1)]));
+        assert_eq!(list(&[]), (0, Vec::new()));
+    }
+
     /// Events older than the scan are ignored, the newest value wins, and undecodable values are left out.
     #[test]
     fn the_newest_holds() {
         let mirror = Mirror::new(|record| std::str::from_utf8(&record.value).ok()?.parse::<u32>().ok());
         assert!(!mirror.is_known());
-        let record = |key: &'static str, revision| Record {
-            key: key.into(),
-            value: "7".into(),
-            version: Version(1),
-            revision: Revision(revision),
-        };
-        mirror.replace_all_records(vec![record("a/1", 5), record("a/2", 6), record("b", 7)]);
+        let mut diff = ListingDiff::default();
+        mirror.compare_page(&[record("a/1", 5), record("a/2", 6), record("b", 7)], &mut diff);
+        mirror.apply_listing(diff);
         let changes = vec![
             put("a/1", 4, Some("4")),
             put("a/2", 8, Some("8")),

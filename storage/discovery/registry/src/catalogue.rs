@@ -1,21 +1,28 @@
 //! An in-memory cache of the registry for frequent readers. It lags by the watch's latency.
+//!
+//! A node's services share one cache. It grows as registrations arrive, so the node stops accepting them when its memory is full.
+//! There is then no room for a second copy: readers take a page at a time.
 
 use crate::check::CheckResult;
 use crate::check_id::{CheckId, CheckSubject};
 use crate::check_options::CheckDefinition;
 use crate::keys::{
-    CHECKERS, CHECKS, MACHINES, OF_MACHINE, PREFIX, REPORTS, escape, parse_instance_key, section_prefix,
-    service_prefixes, split_key,
+    CHECKERS, CHECKS, MACHINES, OF_MACHINE, PREFIX, REPORTS, escape, instance_prefix, parse_instance_key,
+    section_prefix, service_prefixes, split_key, unescape,
 };
 use crate::name_index::{IndexedItemKind, InstanceAndCheckIndex, InstanceOrMachineName};
 use crate::snapshot::{
     DecodedRegistryValue, InstanceWithHealth, RegisteredMachine, RegistrySnapshot, RegistrySnapshotBuilder,
 };
-use client::{Client, Error, NodeId, Revision};
+use bytes::Bytes;
+use client::{Client, Error, NodeId, Range, Revision};
 use parking_lot::Mutex;
+use serde_json::{Map, Value};
 use service_recipes::{Mirror, MirrorCursor, MirrorEntry};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::watch;
+
+pub(crate) const PAGE_RECORDS_MAX: u32 = 256;
 
 /// An in-memory copy of the registry, which a watch keeps up to date.
 #[derive(Debug)]
@@ -41,7 +48,19 @@ impl RegistryCache {
     /// so that services can share one cache.
     pub async fn follow(&self, client: &Client) -> Error {
         let _follower = self.follower.lock().await;
-        self.mirror.follow(client, "").await
+        let mut changes = self.changes();
+        // An index that the first lookup built would need memory that the node has given to data.
+        let update_index = async {
+            while changes.changed().await.is_ok() {
+                self.index.lock().catch_up(&self.mirror);
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            error = self.mirror.follow(client, "") => error,
+            never = update_index => never,
+        }
     }
 
     /// Whether the first listing has completed; until then the cache is empty.
@@ -64,6 +83,38 @@ impl RegistryCache {
         Ok(self.finish_with_machine_checks(gathering).programs)
     }
 
+    /// The instances of `service`, or of all services, copied a page at a time.
+    #[doc(hidden)]
+    pub fn iter_instances(&self, service: Option<&str>) -> Box<dyn Iterator<Item = InstanceWithHealth> + '_> {
+        let mut rest =
+            Some(Range { page_records: PAGE_RECORDS_MAX, ..Range::prefix(instance_prefix(service)) });
+        let pages = std::iter::from_fn(move || {
+            let (range, mut page) = (rest.take()?, RegistrySnapshotBuilder::default());
+            let (_, after) = self.add_page(&range, &mut page);
+            rest = after.is_some().then_some(Range { after, ..range });
+            page.check_prefixes().iter().for_each(|prefix| self.add_keys_under(prefix, &mut page));
+            Some(self.finish_with_machine_checks(page).programs)
+        });
+        Box::new(pages.flatten())
+    }
+
+    /// Adds the first page of `range`, and returns its stored size and the cursor.
+    pub(crate) fn add_page(
+        &self,
+        range: &Range,
+        builder: &mut RegistrySnapshotBuilder,
+    ) -> (usize, Option<Bytes>) {
+        let (mut records, mut bytes, mut cursor) = (0, 0, None);
+        self.mirror.visit_while(&range.prefix, range.after.as_deref(), |key, item, size| {
+            builder.add_record(key, &item.value, item.revision);
+            (records, bytes) = (records + 1, bytes + size);
+            let is_full = records >= range.page_records || bytes >= range.page_bytes as usize;
+            cursor = is_full.then(|| Bytes::copy_from_slice(key));
+            !is_full
+        });
+        (bytes, cursor)
+    }
+
     /// The registered service names that equal `name`, ignoring case.
     pub fn service_spellings(&self, name: &str) -> BTreeSet<String> {
         self.index.lock().service_spellings(&self.mirror, name)
@@ -76,6 +127,18 @@ impl RegistryCache {
             self.add_keys_under(&section_prefix(section, None), &mut gathering);
         }
         gathering.build_snapshot().machines
+    }
+
+    /// Passes each machine's name and stored fields to `visit`, which must not use the cache.
+    #[doc(hidden)]
+    pub fn visit_machines(&self, mut visit: impl FnMut(String, &Map<String, Value>)) {
+        self.mirror.each(MACHINES, |key, item| {
+            if let (Some((_, name)), DecodedRegistryValue::Machine(fields)) =
+                (split_key(MACHINES, key), &item.value)
+            {
+                visit(unescape(name), fields);
+            }
+        });
     }
 
     /// The instances and machines that `is_meant` selects by their names and their checks' names. On a large registry this
@@ -313,6 +376,17 @@ pub(crate) mod tests {
         let found = fixture.catalogue.snapshot_by_check_name("service:a/b");
         assert_eq!((found.programs, found.machines.len()), (fixture.catalogue.programs("/").unwrap(), 0));
         assert_eq!(fixture.catalogue.instances_named("a/b").programs.len(), 1);
+    }
+
+    /// Pages yield each instance once with its checks.
+    #[test]
+    fn instances_are_copied_in_pages() {
+        let mut fixture = RegistryCacheFixture::default();
+        (0..600).for_each(|id| fixture.register_checked_instance("web", &id.to_string()));
+        fixture.register_checked_instance("web2", "1");
+        let cache = &fixture.catalogue;
+        assert_eq!(Vec::from_iter(cache.iter_instances(Some("web"))), cache.programs("web").unwrap());
+        assert_eq!(Vec::from_iter(cache.iter_instances(None)), cache.snapshot().programs);
     }
 
     /// A watcher of one service has no work when another service changes.

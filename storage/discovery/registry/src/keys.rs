@@ -71,6 +71,11 @@ pub(crate) fn section_prefix(section: &str, service: Option<&str>) -> String {
     format!("{section}{{{}}}/", service.map_or_else(|| OF_MACHINE.to_owned(), escape))
 }
 
+/// The prefix of a service's instances, or of all instances.
+pub(crate) fn instance_prefix(service: Option<&str>) -> String {
+    if service.is_some() { section_prefix(PREFIX, service) } else { PREFIX.to_owned() }
+}
+
 /// The prefixes of a service's instances, checks and reports. Reports are read last, so that one which arrives meanwhile counts.
 pub(crate) fn service_prefixes(service: &str) -> Result<[String; 3], Error> {
     validate_name("service", service)?;

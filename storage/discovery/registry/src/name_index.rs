@@ -57,16 +57,16 @@ impl InstanceAndCheckIndex {
         spellings
     }
 
-    fn catch_up(&mut self, mirror: &Mirror<DecodedRegistryValue>) {
+    pub(crate) fn catch_up(&mut self, mirror: &Mirror<DecodedRegistryValue>) {
         let Some(keys) = mirror.changed_keys(&mut self.cursor) else {
             self.entries.clear();
             return mirror.each("", |key, _| self.entries.extend(index_entries(key)));
         };
         for key in keys.iter().filter_map(|key| std::str::from_utf8(key).ok()) {
             for entry in index_entries(key.as_bytes()) {
-                match mirror.get(key) {
-                    Some(_) => self.entries.insert(entry),
-                    None => self.entries.remove(&entry),
+                match mirror.contains_key(key) {
+                    true => self.entries.insert(entry),
+                    false => self.entries.remove(&entry),
                 };
             }
         }

@@ -2,9 +2,11 @@
 
 use crate::check_id::CheckSubject;
 use crate::instance::{Instance, StoredInstance};
-use crate::keys::{CHECKS, MACHINES, PREFIX, REPORTS, instance_key, section_prefix, service_prefixes};
+use crate::keys::{
+    CHECKERS, CHECKS, MACHINES, PREFIX, REPORTS, instance_key, section_prefix, service_prefixes,
+};
 use crate::snapshot::{DecodedRegistryValue, InstanceWithHealth, RegistrySnapshot, RegistrySnapshotBuilder};
-use crate::source::drop_removed_instances;
+use crate::source::{add_records, drop_removed_instances};
 use client::{Client, Code, Error, LeaseId, Range, Record, Transaction, Value, Watch, WatchTarget};
 use futures_util::future::select_all;
 use service_recipes::{bad_request, missing_space_as_empty, scan_prefix};
@@ -200,7 +202,18 @@ impl Registry {
     /// As [`Client::scan`].
     pub async fn snapshot(&self) -> Result<RegistrySnapshot, Error> {
         let mut gathering = RegistrySnapshotBuilder::default();
-        self.scan_into("", &mut gathering).await?;
+        let first = missing_space_as_empty(self.client.scan(Range::default()).next_page().await)?;
+        let Some(first) = first else { return Ok(RegistrySnapshot::default()) };
+        if first.cursor.is_none() {
+            add_records(&first.records, &mut gathering).await?;
+            return Ok(gathering.build_snapshot());
+        }
+        drop(first);
+        // Pages are separate reads. In key order, an instance that is added meanwhile would lack its checks and seem to pass.
+        for section in [PREFIX, CHECKERS, MACHINES, CHECKS, REPORTS] {
+            self.scan_into(section, &mut gathering).await?;
+        }
+        drop_removed_instances(&self.client, Range::prefix(PREFIX), None, &mut gathering).await?;
         Ok(gathering.build_snapshot())
     }
 

@@ -2,10 +2,11 @@
 //!
 //! Each page is a read of its own: an instance that exists throughout appears exactly once.
 
-use crate::catalogue::RegistryCache;
+use crate::catalogue::{PAGE_RECORDS_MAX, RegistryCache};
 use crate::check_id::CheckSubject;
 use crate::keys::{
-    CHECKERS, CHECKS, MACHINES, PREFIX, REPORTS, parse_instance_key, section_prefix, service_prefixes,
+    CHECKERS, CHECKS, MACHINES, PREFIX, REPORTS, instance_prefix, parse_instance_key, section_prefix,
+    service_prefixes,
 };
 use crate::snapshot::{DecodedRegistryValue, RegistrySnapshot, RegistrySnapshotBuilder};
 use bytes::Bytes;
@@ -16,8 +17,6 @@ use service_host::PageStream;
 use service_recipes::missing_space_as_empty;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-
-const PAGE_RECORDS_MAX: u32 = 256;
 
 /// Where a listing reads.
 #[derive(Clone, Debug)]
@@ -31,7 +30,7 @@ pub enum RegistrySource {
 impl RegistrySource {
     /// The instances of `service`, or of all services, with their checks and machines.
     pub fn instance_pages(&self, service: Option<&str>) -> PageStream<RegistrySnapshot> {
-        self.pages(&if service.is_some() { section_prefix(PREFIX, service) } else { PREFIX.to_owned() }, true)
+        self.pages(&instance_prefix(service), true)
     }
 
     /// All instances without their checks, so their health means nothing.
@@ -106,14 +105,7 @@ impl RegistrySource {
             Self::Cache(cache) => {
                 tokio::task::yield_now().await;
                 meter_kept_bytes(range.page_bytes as usize).await?;
-                let (mut records, mut bytes, mut cursor) = (0, 0, None);
-                cache.mirror.visit_while(&range.prefix, range.after.as_deref(), |key, item, size| {
-                    builder.add_record(key, &item.value, item.revision);
-                    (records, bytes) = (records + 1, bytes + size);
-                    let is_full = records >= range.page_records || bytes >= range.page_bytes as usize;
-                    cursor = is_full.then(|| Bytes::copy_from_slice(key));
-                    !is_full
-                });
+                let (bytes, cursor) = cache.add_page(range, builder);
                 meter_kept_bytes(bytes.saturating_sub(range.page_bytes as usize)).await?;
                 Ok(cursor)
             }
@@ -257,7 +249,10 @@ async fn scan_selected(
     Ok(())
 }
 
-async fn add_records(records: &[Record], builder: &mut RegistrySnapshotBuilder) -> Result<(), Error> {
+pub(crate) async fn add_records(
+    records: &[Record],
+    builder: &mut RegistrySnapshotBuilder,
+) -> Result<(), Error> {
     let bytes =
         records.iter().map(|record| size_of::<Record>() + record.key.len() + record.value.len()).sum();
     meter_kept_bytes(bytes).await?;

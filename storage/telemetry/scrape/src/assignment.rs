@@ -16,6 +16,7 @@ use service_recipes::{Mirror, stable_hash};
 use service_registry_engine::RegistryCache;
 use service_segments::run_blocking;
 use service_series::intake::SampleQueue;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -42,7 +43,7 @@ struct ScrapeAssignment {
     default_interval_ms: u64,
     targets: Mirror<Arc<ScrapeJob>>,
     scrapers: Mirror<NodeId>,
-    registry: RegistryCache,
+    registry: Arc<RegistryCache>,
     is_registered: Arc<AtomicBool>,
 }
 
@@ -51,15 +52,14 @@ pub async fn run_scraper(queue: SampleQueue, host: Host, default_interval_ms: u6
     // These clients create no space.
     let (space, registry) = (host.client().space(SPACE), host.client().space(service_registry_engine::SPACE));
     let assignment = ScrapeAssignment {
+        registry: host.shared(),
         host,
         default_interval_ms,
         targets: Mirror::new(|record| ScrapeJob::from_record(record).map(Arc::new)),
         scrapers: Mirror::new(decode_scraper),
-        registry: RegistryCache::default(),
         is_registered: Arc::default(),
     };
     let is_any = |_: &ScrapeTarget| true;
-    let uses_registry = |target: &ScrapeTarget| target.service.is_some();
     let error = tokio::select! {
         ended = assignment.run_assigned_endpoints(queue) => return ended,
         error = assignment.targets.follow(&space, TARGETS) => error,
@@ -70,18 +70,24 @@ pub async fn run_scraper(queue: SampleQueue, host: Host, default_interval_ms: u6
     Err(error.into())
 }
 
+fn uses_registry(target: &ScrapeTarget) -> bool {
+    target.service.is_some()
+}
+
 impl ScrapeAssignment {
+    fn has_target(&self, selects: fn(&ScrapeTarget) -> bool) -> bool {
+        let mut is_found = false;
+        self.targets.each(TARGETS, |_, entry| is_found |= selects(&entry.value.definition));
+        is_found
+    }
+
     /// Runs `work` whenever a target that `needs_it` exists, until it fails.
     async fn while_a_target<F: Future<Output = Error>>(
         &self,
         needs_it: fn(&ScrapeTarget) -> bool,
         work: impl Fn() -> F,
     ) -> Error {
-        let is_needed = || {
-            let mut is_needed = false;
-            self.targets.each(TARGETS, |_, entry| is_needed |= needs_it(&entry.value.definition));
-            is_needed
-        };
+        let is_needed = || self.has_target(needs_it);
         let mut changes = self.targets.changes();
         loop {
             // Not `wait_for`, which holds a lock that the mirror needs.
@@ -134,7 +140,7 @@ impl ScrapeAssignment {
         while self.endpoints().await?.is_empty() {
             tokio::select! {
                 changed = targets.changed() => changed?,
-                changed = registry.changed() => changed?,
+                changed = registry.changed(), if self.has_target(uses_registry) => changed?,
             }
         }
         let context = ScrapeContext {
@@ -162,7 +168,7 @@ impl ScrapeAssignment {
             tokio::select! {
                 changed = targets.changed() => changed?,
                 changed = scrapers.changed() => changed?,
-                changed = registry.changed() => changed?,
+                changed = registry.changed(), if self.has_target(uses_registry) => changed?,
                 Some(ended) = tasks.join_next() => ended?.unwrap_or(Ok(()))?,
             }
         }
@@ -192,17 +198,14 @@ impl ScrapeAssignment {
     /// The endpoints of all targets.
     async fn endpoints(&self) -> Result<BTreeMap<EndpointId, Arc<ScrapeEndpoint>>, proto::Error> {
         let (mut jobs, interval_ms) = (Vec::new(), self.default_interval_ms);
-        self.targets.each(TARGETS, |_, entry| {
-            let service = entry.value.definition.service.as_ref();
-            jobs.push((
-                entry.value.clone(),
-                service.and_then(|service| self.registry.programs(service).ok()),
-            ));
-        });
+        self.targets.each(TARGETS, |_, entry| jobs.push(entry.value.clone()));
+        let registry = self.registry.clone();
         run_blocking(move || {
             let mut endpoints = BTreeMap::new();
-            for (job, instances) in &jobs {
-                let instances = instances.iter().flatten().map(|found| &found.instance.registration);
+            for job in &jobs {
+                let instances =
+                    job.definition.service.iter().flat_map(|name| registry.iter_instances(Some(name)));
+                let instances = instances.map(|found| Cow::Owned(found.instance.registration));
                 let found = job.endpoints(instances, interval_ms);
                 endpoints.extend(found.active.values().map(|endpoint| (endpoint.id(), endpoint.clone())));
             }

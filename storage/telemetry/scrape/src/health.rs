@@ -11,6 +11,7 @@ use service_metrics_definitions::RecordListing;
 use service_recipes::{from_json, missing_space_as_empty};
 use service_registry_engine::Registry;
 use service_segments::run_blocking;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,8 +43,15 @@ pub async fn read_jobs(
     }));
     let (instances, mut expanded) = (instances.await?, Vec::new());
     for (job, instances) in jobs.into_iter().zip(instances) {
-        let expand =
-            move || (job.endpoints(instances.iter().map(|it| &it.registration), default_interval_ms), job);
+        let expand = move || {
+            (
+                job.endpoints(
+                    instances.iter().map(|it| Cow::Borrowed(&it.registration)),
+                    default_interval_ms,
+                ),
+                job,
+            )
+        };
         let (endpoints, job) = run_blocking(expand).await?;
         listing.add_bytes(endpoints.expanded_bytes).await?;
         expanded.push((job, endpoints));

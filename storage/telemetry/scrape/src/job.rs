@@ -18,6 +18,7 @@ use service_promql::parse_duration_ms;
 use service_recipes::{from_json, to_json};
 use service_registry_engine::Registration;
 use service_series::Labels;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
@@ -130,7 +131,7 @@ impl ScrapeJob {
     /// Expands the target, given the `instances` of its service. `default_interval_ms` is the same in all calls.
     pub(crate) fn endpoints<'a>(
         &'a self,
-        instances: impl IntoIterator<Item = &'a Registration>,
+        instances: impl IntoIterator<Item = Cow<'a, Registration>>,
         default_interval_ms: u64,
     ) -> Arc<JobEndpoints> {
         if self.definition.service.is_none() {
@@ -139,7 +140,7 @@ impl ScrapeJob {
                 .get_or_init(|| self.expand(self.listed_addresses(), default_interval_ms))
                 .clone();
         }
-        let registered = instances.into_iter().filter_map(|instance| self.registered_address(instance));
+        let registered = instances.into_iter().filter_map(|instance| self.registered_address(&instance));
         self.expand(registered, default_interval_ms)
     }
 
@@ -157,7 +158,7 @@ impl ScrapeJob {
     }
 
     /// Sets the host separately, so that a registered address cannot choose the path.
-    fn registered_address<'a>(&self, instance: &'a Registration) -> Option<DiscoveredAddress<'a>> {
+    fn registered_address(&self, instance: &Registration) -> Option<DiscoveredAddress<'static>> {
         let (mut url, mut labels) = (self.url_at_port(instance.port)?, LabelList::default());
         match instance.address.parse() {
             Ok(address) => url.set_ip_host(address).ok()?,
@@ -168,7 +169,7 @@ impl ScrapeJob {
             labels.set("__meta_registry_tags", tags);
             for (name, value) in &instance.meta {
                 let name = name.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
-                labels.set(format!("__meta_registry_metadata_{name}"), value);
+                labels.set(format!("__meta_registry_metadata_{name}"), value.clone());
             }
         }
         Some(DiscoveredAddress { url, address: None, labels })

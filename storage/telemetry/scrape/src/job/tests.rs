@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 fn expand(definition: Value, instances: &[Value]) -> Arc<JobEndpoints> {
     let instances: Vec<Registration> = serde_json::from_value(json!(instances)).unwrap();
     let job = ScrapeJob::compile("web".to_owned(), serde_json::from_value(definition).unwrap()).unwrap();
-    job.endpoints(&instances, 1_000)
+    job.endpoints(instances.iter().map(Cow::Borrowed), 1_000)
 }
 
 fn describe(endpoints: &JobEndpoints) -> Vec<String> {
