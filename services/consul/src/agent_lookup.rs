@@ -151,7 +151,15 @@ pub(crate) async fn find_check(
     {
         return Ok(Some(found));
     }
-    Ok(choose_check(&state.read_registry(RegistryQueryScope::All).await?, caller, id))
+    let mut known = state.cluster_source().read_machines(&[NODE.to_owned(), caller.node.clone()]).await?;
+    let mut keep_best = |page: RegistrySnapshot| {
+        known.programs.extend(page.programs);
+        let best =
+            choose_instance(&known.programs, caller, |program| program.checks.contains_key(id)).cloned();
+        known.programs = Vec::from_iter(best);
+    };
+    state.visit_instance_pages(&mut keep_best).await?;
+    Ok(choose_check(&known, caller, id))
 }
 
 /// Reads from the cluster a check that the catalogue has. The caller may have registered its own instance since.

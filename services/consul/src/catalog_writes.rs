@@ -6,14 +6,15 @@ use crate::check_definition::{parse_catalog_check, take_checks};
 use crate::check_owner::CheckOwner;
 use crate::common_params::take_tenancy;
 use crate::json_fields::{JsonBodyFields, is_empty};
+use crate::listing::find_node;
 use crate::response::ConsulApiError;
 use crate::rows::{
-    AT_NODE, DATACENTER, ID, NODE, consul_node_name, consul_service_id, find_node_name, has_node_and_id,
-    is_agent_node, qualified_instance_name,
+    AT_NODE, DATACENTER, ID, NODE, consul_node_name, consul_service_id, has_node_and_id, is_agent_node,
+    qualified_instance_name,
 };
 use crate::service_definition::{parse_registration, take_locality};
 use crate::sessions::destroy_node_sessions;
-use crate::state::{ConsulApiState, RegistryQueryScope};
+use crate::state::ConsulApiState;
 use axum::Json;
 use axum::body::Bytes;
 use serde_json::{Map, Value, json};
@@ -190,17 +191,27 @@ async fn catalog_deregister(
     // Obsolete, but Go's client sends it.
     fields.skip_fields(&["Address"]);
     fields.reject_unknown()?;
-    let known = state.read_registry(RegistryQueryScope::All).await?;
-    let node = find_node_name(&known, &node).unwrap_or(&node);
-    let programs: Vec<&InstanceWithHealth> =
-        known.programs.iter().filter(|program| consul_node_name(program) == node).collect();
+    let node = find_node(&state.reads, &state.cluster_source(), &node).await?.unwrap_or(node);
+    let (node, mut instances) = (node.as_str(), Vec::<(String, String)>::new());
+    let mut keep_names = |page: RegistrySnapshot| {
+        for program in page.programs {
+            let is_meant = match &service {
+                Some(id) => consul_service_id(&program) == id,
+                None => check.as_ref().is_none_or(|check| program.checks.contains_key(check)),
+            };
+            if is_meant && consul_node_name(&program) == node {
+                instances.push((program.instance.service, program.instance.instance));
+            }
+        }
+    };
+    state.visit_instance_pages(&mut keep_names).await?;
     if let (None, Some(check)) = (&service, &check) {
         state.registry.remove_check(CheckSubject::Machine(node), check).await?;
         if node == NODE && caller.node != NODE {
             state.registry.remove_check(CheckSubject::Machine(&caller.node), check).await?;
         }
-        for program in programs.into_iter().filter(|program| program.checks.contains_key(check)) {
-            state.registry.remove_check(CheckOwner::from_instance(program).to_check_subject(), check).await?;
+        for (name, instance) in &instances {
+            state.registry.remove_check(CheckSubject::Program(name, instance), check).await?;
         }
         return Ok(Json(true));
     }
@@ -209,10 +220,8 @@ async fn catalog_deregister(
             "the Node {NODE} has the services of all machines: name a ServiceID or a CheckID"
         )));
     }
-    for program in programs {
-        if service.as_ref().is_none_or(|id| consul_service_id(program) == id) {
-            state.registry.force_deregister(&program.instance.service, &program.instance.instance).await?;
-        }
+    for (name, instance) in &instances {
+        state.registry.force_deregister(name, instance).await?;
     }
     if service.is_none() {
         state.registry.remove_machine(node).await?;

@@ -1,7 +1,7 @@
 //! The health of the checks that a session depends on. A session names a check by its id and node only.
 
 use crate::rows::{AT_NODE, NODE, SERF_CHECK_ID, consul_node_name};
-use crate::state::{ConsulApiState, RegistryQueryScope};
+use crate::state::ConsulApiState;
 use client::{Error, Transaction};
 use common::btree::CollectBTree;
 use serde_json::Value;
@@ -9,6 +9,9 @@ use service_registry_engine::{
     CheckId, CheckSubject, GuardedCheckSnapshot, HealthStatus, RegistryCache, RegistrySnapshot, SPACE,
 };
 use std::collections::BTreeSet;
+
+/// The node of an instance, and one of its checks.
+type CheckOnNode = (String, CheckId);
 
 /// A check as a session names it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,6 +25,17 @@ pub(crate) struct SessionCheckStatus {
     /// `None` if the check exists in none of the places that were read.
     pub(crate) status: Option<HealthStatus>,
     states: Vec<GuardedCheckSnapshot>,
+}
+
+fn instance_checks(known: &RegistrySnapshot) -> Vec<CheckOnNode> {
+    let mut checks = Vec::new();
+    for program in &known.programs {
+        let subject = CheckSubject::Program(&program.instance.service, &program.instance.instance);
+        for name in program.checks.keys() {
+            checks.push((consul_node_name(program).to_owned(), CheckId::new(subject, name)));
+        }
+    }
+    checks
 }
 
 impl SessionCheckRef {
@@ -51,39 +65,38 @@ impl SessionCheckRef {
         Ok(self.locate_and_read_check(state, None, &mut None).await?.status)
     }
 
-    /// Reads the check where the catalogue has it and at `last_seen`. Only if it is not there does this list the whole registry,
+    /// Reads the check where the catalogue has it and at `last_seen`. Only if it is not there does this list all checks,
     /// into `listing`, which several calls may share.
     pub(crate) async fn locate_and_read_check(
         &self,
         state: &ConsulApiState,
         last_seen: Option<&CheckId>,
-        listing: &mut Option<RegistrySnapshot>,
+        listing: &mut Option<Vec<CheckOnNode>>,
     ) -> Result<SessionCheckStatus, Error> {
-        let places = self.candidate_check_ids(&state.catalogue.snapshot_by_check_name(&self.name), last_seen);
+        let cached = instance_checks(&state.catalogue.snapshot_by_check_name(&self.name));
+        let places = self.candidate_check_ids(&cached, last_seen);
         let reading = self.read_first_existing(state, places).await?;
         if reading.status.is_some() {
             return Ok(reading);
         }
         let listing = match listing {
             Some(listing) => listing,
-            None => listing.insert(state.read_registry(RegistryQueryScope::All).await?),
+            None => {
+                let mut all = Vec::new();
+                state.visit_instance_pages(&mut |page| all.extend(instance_checks(&page))).await?;
+                listing.insert(all)
+            }
         };
         self.read_first_existing(state, self.candidate_check_ids(listing, last_seen)).await
     }
 
     /// Where the check may be: at its node, which sorts first, or at an instance on that node.
-    fn candidate_check_ids(
-        &self,
-        known: &RegistrySnapshot,
-        last_seen: Option<&CheckId>,
-    ) -> BTreeSet<CheckId> {
-        let programs = known.programs.iter().filter(|program| consul_node_name(program) == self.node);
-        let programs = programs.filter(|program| program.checks.contains_key(&self.name));
-        let subjects = programs
-            .map(|program| CheckSubject::Program(&program.instance.service, &program.instance.instance));
-        let ids = subjects
-            .chain([CheckSubject::Machine(&self.node)])
-            .map(|subject| CheckId::new(subject, &self.name));
+    fn candidate_check_ids(&self, known: &[CheckOnNode], last_seen: Option<&CheckId>) -> BTreeSet<CheckId> {
+        let ids = known
+            .iter()
+            .filter(|(node, id)| *node == self.node && id.name == self.name)
+            .map(|(_, id)| id.clone())
+            .chain([CheckId::new(CheckSubject::Machine(&self.node), &self.name)]);
         ids.chain(last_seen.filter(|id| id.service.is_some()).cloned()).collect_set()
     }
 

@@ -121,6 +121,18 @@ impl ConsulApiState {
         }
     }
 
+    /// Passes each page of the cluster's instances to `visit`. Lookups use this, because a full node cannot hold another copy.
+    pub(crate) async fn visit_instance_pages(
+        &self,
+        visit: &mut (dyn FnMut(RegistrySnapshot) + Send),
+    ) -> Result<(), Error> {
+        let mut pages = self.cluster_source().instance_pages(None);
+        while let Some(page) = pages.try_next().await? {
+            visit(page);
+        }
+        Ok(())
+    }
+
     /// Polls the catalogue with `find`, waiting briefly for a result.
     pub(crate) async fn await_cached<T>(&self, find: impl Fn(&RegistryCache) -> Option<T>) -> Option<T> {
         let (mut changes, deadline) = (self.catalogue.changes(), Instant::now() + CATALOGUE_WAIT_MAX);
@@ -132,18 +144,19 @@ impl ConsulApiState {
         }
     }
 
-    /// Applies `places` to the part of the catalogue that `select` returns or, if that finds none, to a full registry listing.
+    /// Applies `places` to the part of the catalogue that `select` returns or, if that finds none, to all instances.
     pub(crate) async fn find_check_owners(
         &self,
         select: impl Fn(&RegistryCache) -> RegistrySnapshot,
-        places: impl Fn(&RegistrySnapshot) -> Vec<CheckOwner>,
+        places: impl Fn(&RegistrySnapshot) -> Vec<CheckOwner> + Sync,
     ) -> Result<Vec<CheckOwner>, Error> {
         let cached =
             |catalogue: &RegistryCache| Some(places(&select(catalogue))).filter(|found| !found.is_empty());
-        match self.await_cached(cached).await {
-            Some(found) => Ok(found),
-            None => Ok(places(&self.read_registry(RegistryQueryScope::All).await?)),
+        let mut found = self.await_cached(cached).await.unwrap_or_default();
+        if found.is_empty() {
+            self.visit_instance_pages(&mut |page| found.extend(places(&page))).await?;
         }
+        Ok(found)
     }
 
     /// Reads parts of the registry from the cluster.

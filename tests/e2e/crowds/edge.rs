@@ -95,6 +95,9 @@ async fn a_large_service_is_streamed() {
     assert_eq!(consul.send("GET /v1/agent/service/unknown", "").await.status, 404);
     assert_eq!(consul.send("GET /v1/agent/health/service/name/big?format=text", "").await.status, 503);
     assert_eq!(nodes.api.call("GET /v1/registry", "").await.json()["big"]["instances"], INSTANCES + 1);
+    assert_eq!(consul.send("PUT /v1/agent/check/pass/unknown", "").await.status, 404);
+    consul.call("PUT /v1/catalog/deregister", json!({"Node": "Flotilla", "ServiceID": "3x"})).await;
+    assert_eq!(nodes.api.call("GET /v1/registry", "").await.json()["big"]["instances"], INSTANCES);
 }
 
 /// Nodes that exceed the memory of one request are listed whole.
