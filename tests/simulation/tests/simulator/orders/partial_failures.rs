@@ -294,11 +294,15 @@ async fn a_leader_behind_congested_calls_gives_way() {
     }
 }
 
-/// That also holds among distant voters.
+/// That also holds among distant voters. The farthest take longer: the checks and the election need about ten round trips.
 #[tokio::test(start_paused = true)]
 async fn a_distant_leader_behind_congested_calls_gives_way() {
     let large = large_value();
-    for (ms, method, body) in [(300, Method::PUT, large), (200, Method::GET, "")] {
+    for (ms, method, body, outage_max) in [
+        (300, Method::PUT, large, OUTAGE_MAX),
+        (200, Method::GET, "", OUTAGE_MAX),
+        (600, Method::PUT, large, 2 * OUTAGE_MAX),
+    ] {
         let (cluster, distant) = (Cluster::settled().await, round_trip(ms));
         cluster.exchange(1, Method::PUT, "/v1/kv/large", large).await;
         (1..=3).for_each(|node| cluster.set_links(node, distant));
@@ -307,7 +311,8 @@ async fn a_distant_leader_behind_congested_calls_gives_way() {
         cluster.set_links(1, LinkConfig { delay_min: distant.delay_min, ..narrow_link() });
         let began = Instant::now();
         let reply = cluster.exchange(2, method, "/v1/kv/large?timeout=30000", body).await;
-        assert!(reply.status.is_success() && began.elapsed() <= OUTAGE_MAX, "{ms} ms: {:?}", began.elapsed());
+        println!("{ms} ms apart: {} after {:?}", reply.status, began.elapsed());
+        assert!(reply.status.is_success() && began.elapsed() <= outage_max);
         cluster.tear_down().await;
     }
 }
