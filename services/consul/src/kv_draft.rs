@@ -9,6 +9,13 @@ use bytes::Bytes;
 use client::{Client, Range, Transaction, Value, WritePrecondition, meter_kept_bytes};
 use std::collections::BTreeMap;
 
+/// The store checks a transaction without actions by reading its keys' values, which must fit one message. Beyond this many
+/// bytes, a validation deletes [`ABSENT_KEY`], so that the shard checks the conditions itself.
+const VALIDATION_READ_BYTES_MAX: usize = 1 << 20;
+
+/// Nothing ever sets this key.
+const ABSENT_KEY: &str = "{consul}/absent";
+
 /// Creating any key writes this one. The store has no range conditions, so a transaction that lists a tree depends on it.
 const CREATIONS: &str = "{consul}/creations";
 
@@ -147,7 +154,11 @@ impl<'a> TxnKeyOverlay<'a> {
 
     /// The transaction that confirms that all reads form a consistent snapshot; `None` for a single read.
     pub(crate) fn validation_txn(&self) -> Option<Transaction> {
-        (self.slots.len() + self.conditions.len() > 1).then(|| self.guarded_txn())
+        let validation = (self.slots.len() + self.conditions.len() > 1).then(|| self.guarded_txn())?;
+        let stored = self.slots.values().filter_map(|slot| slot.stored.as_ref());
+        let is_large = self.value_bytes_left.is_none()
+            || stored.map(|entry| entry.value.len()).sum::<usize>() > VALIDATION_READ_BYTES_MAX;
+        Some(if is_large { validation.delete(ABSENT_KEY) } else { validation })
     }
 
     fn guarded_txn(&self) -> Transaction {
