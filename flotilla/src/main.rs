@@ -206,7 +206,7 @@ fn run_server(args: server::ServerArgs, invocation: GlobalFlagsAndEnv) -> Result
     let can_begin_anew = !origin.is_read_once();
     let (config, warnings) = origin.load_config()?;
     if can_begin_anew {
-        reexec::shorten_purge_delay(config.memory_bytes_max)?;
+        reexec::configure_allocator(config.memory_bytes_max)?;
     }
     let log = logging::init_logging(&config.log, logging::NODE_FILTER, should_use_colours())?;
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));

@@ -19,18 +19,38 @@ pub(crate) fn restart(why: &str) -> Failure {
     Failure::Failed(format!("{why}; nor can it start again by itself: {error}"))
 }
 
-/// Starts anew with a short purge delay if the node has a memory limit of its own, unless the environment sets a delay.
+/// Starts anew with an allocator that keeps little memory if the node has a limit of its own, unless the environment sets a purge delay.
 ///
 /// # Errors
 /// If the program cannot be executed. The process must then end: the attempt has reset its handling of `SIGPIPE`.
-pub(crate) fn shorten_purge_delay(memory_bytes_max: u64) -> Result<(), Failure> {
+pub(crate) fn configure_allocator(memory_bytes_max: u64) -> Result<(), Failure> {
     if !kvserver::has_own_memory_limit(memory_bytes_max) || env::var_os(PURGE_DELAY_VARIABLE).is_some() {
         return Ok(());
     }
-    let error = own_command().env(PURGE_DELAY_VARIABLE, PURGE_DELAY_MS_WITHIN_LIMIT).exec();
+    let options = allocator_options().into_iter().filter(|(name, _)| env::var_os(name).is_none());
+    let error = own_command().envs(options).exec();
     Err(Failure::Failed(format!(
         "the node cannot execute itself ({error}): start it with {PURGE_DELAY_VARIABLE}={PURGE_DELAY_MS_WITHIN_LIMIT}"
     )))
+}
+
+/// mimalloc's variables under a memory limit. What they save would grow while a full node deletes its data, which no brake may stop.
+fn allocator_options() -> Vec<(&'static str, &'static str)> {
+    let mut options = vec![
+        (PURGE_DELAY_VARIABLE, PURGE_DELAY_MS_WITHIN_LIMIT),
+        // A thread that frees a block takes its page back. What other threads free there is lost to them until that thread collects it.
+        ("MIMALLOC_PAGE_MAX_RECLAIM", "4"),
+        ("MIMALLOC_GENERIC_COLLECT", "1000"),
+    ];
+    // Otherwise every mapping gets a new address, and mimalloc's page map grows by 1 KiB that it never frees.
+    let reuses_addresses = [option_env!("HOST_CFLAGS"), option_env!("TARGET_CFLAGS")]
+        .iter()
+        .all(|flags| flags.is_some_and(|flags| flags.contains("-DMI_NO_ALIGNED_HINT")));
+    if reuses_addresses {
+        // sled asks for 6 MiB of zeroes per table and hardly touches them. mimalloc must clear reused memory, but not a new mapping.
+        options.push(("MIMALLOC_ARENA_MAX_OBJECT_SIZE", "2048KiB"));
+    }
+    options
 }
 
 fn own_command() -> Command {

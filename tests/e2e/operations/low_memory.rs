@@ -58,9 +58,12 @@ async fn a_follower_rejoins_within_its_memory_limit() {
     cluster.node(SMALL).set(&format!("memory_bytes_max={LIMIT_BYTES}"));
     cluster.start_all().await;
     let client = cluster.patient_client().await;
-    // Without it the limit holds only while the CPUs are not busy.
+    // Without them the limit holds only while the CPUs are not busy.
     let environment = std::fs::read_to_string(format!("/proc/{}/environ", cluster.node(SMALL).process_id()));
-    assert!(environment.expect("the node runs").contains("MIMALLOC_PURGE_DELAY="));
+    let environment = environment.expect("the node runs");
+    for option in ["PURGE_DELAY", "PAGE_MAX_RECLAIM", "GENERIC_COLLECT", "ARENA_MAX_OBJECT_SIZE"] {
+        assert!(environment.contains(&format!("MIMALLOC_{option}=")), "{option}");
+    }
     put(&client, 0..VALUES).await;
     catches_up(&mut cluster, "at first").await;
 
