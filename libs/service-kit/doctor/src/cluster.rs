@@ -62,7 +62,11 @@ pub(crate) fn evaluate_cluster(
         map,
     ));
     findings.push(check_clocks(answers, survey.reports.len()));
-    findings.extend(statuses.iter().map(check_memory_and_disk));
+    findings.extend(
+        statuses
+            .iter()
+            .map(|status| check_memory_and_disk(status, answers.get(&status.id).map(|it| &it.metrics))),
+    );
     findings.extend(answers.iter().filter_map(|(node, answers)| check_inodes(*node, &answers.metrics)));
     findings.extend(answers.iter().filter_map(|(node, answers)| check_value_files(*node, &answers.metrics)));
     findings.extend(answers.iter().filter_map(|(node, answers)| check_sync_latency(*node, &answers.metrics)));
@@ -189,9 +193,12 @@ fn check_clocks(answers: &BTreeMap<u64, NodeDiagnosticData>, node_count: usize) 
 }
 
 /// Checks a node's reported free memory and disk space.
-fn check_memory_and_disk(status: &NodeStatus) -> DoctorFinding {
+fn check_memory_and_disk(status: &NodeStatus, metrics: Option<&ScrapedMetrics>) -> DoctorFinding {
     let node = status.id;
-    let mut saw = format!("n{node} takes {} of memory", format_bytes(status.memory_rss_bytes));
+    // The resident set includes mapped files, which do not count against the limit. The other figure may include other processes.
+    let used = metrics.and_then(|metrics| metrics.sum_series("flotilla_memory_used_bytes"));
+    let taken = used.map_or(u64::MAX, |bytes| bytes as u64).min(status.memory_rss_bytes);
+    let mut saw = format!("n{node} takes {} of memory", format_bytes(taken));
     if let Some(room) = status.disk_room {
         let left = format_bytes(room.room_bytes.saturating_sub(room.needed_bytes));
         saw += &format!(", and has {left} of disk left for new data");
@@ -363,6 +370,17 @@ mod tests {
         assert!(saw(&[-5_000, 0, 9_000]).contains("no majority"));
     }
 
+    /// A node's memory includes neither mapped files nor other processes.
+    #[test]
+    fn memory_is_what_the_limit_counts() {
+        let metrics = ScrapedMetrics::parse_prometheus_text("flotilla_memory_used_bytes 200\n");
+        for (memory_rss_bytes, taken) in [(300, 200), (100, 100)] {
+            let status = NodeStatus { id: 1, memory_rss_bytes, ..NodeStatus::default() };
+            let finding = check_memory_and_disk(&status, Some(&metrics));
+            assert_eq!(finding.saw, format!("n1 takes {} of memory", format_bytes(taken)));
+        }
+    }
+
     /// A full or nearly full node, a slow disk and few free descriptors are each reported with advice.
     #[test]
     fn what_a_node_lacks() {
@@ -370,7 +388,7 @@ mod tests {
         let low = NodeStatus { id: 1, disk_room, ..NodeStatus::default() };
         let full = NodeStatus { refuses_data: vec!["disk is full".into()], ..low.clone() };
         assert_eq!(
-            (check_memory_and_disk(&low).level, check_memory_and_disk(&full).level),
+            (check_memory_and_disk(&low, None).level, check_memory_and_disk(&full, None).level),
             (FindingSeverity::Warning, FindingSeverity::Bad)
         );
         let page = "process_open_fds 95\nprocess_max_fds 100\nflotilla_log_sync_seconds_bucket{le=\"0.5\"} 9\n\

@@ -47,6 +47,7 @@ struct ConnectionMemoryAccounts {
     writes: MemoryAccount,
     replies: Mutex<Reservation>,
     may_stream: AtomicBool,
+    is_streaming: AtomicBool,
 }
 
 /// Counts and reserves the memory of one request. Clones share their state; the default counts nothing.
@@ -83,6 +84,7 @@ impl ReplyMemory {
             writes: account("redis writes", MemoryClass::Write),
             replies: Mutex::new(account("redis replies", MemoryClass::Read).empty()),
             may_stream: AtomicBool::new(false),
+            is_streaming: AtomicBool::new(false),
         }))
     }
 
@@ -95,6 +97,11 @@ impl ReplyMemory {
     #[doc(hidden)]
     pub fn allow_streaming(&self, is_allowed: bool) {
         self.0.may_stream.store(is_allowed, Relaxed);
+    }
+
+    /// As [`allow_streaming`](Self::allow_streaming) for the pages of a stream, each of which may hold the largest item.
+    pub(crate) fn set_streaming(&self, is_streaming: bool) {
+        self.0.is_streaming.store(is_streaming, Relaxed);
     }
 
     /// How many bytes are reserved for the replies so far.
@@ -219,17 +226,17 @@ impl MemoryMeter {
     /// [`Code::Overloaded`] if no memory came free in time, and [`Code::BatchTooLarge`] if the node never has enough.
     pub(crate) async fn wait_for_memory(&self) -> Result<(), Error> {
         let Some(state) = &self.0 else { return Ok(()) };
-        let (account, needed, capacity) = {
+        let (account, needed, bytes_max, caller) = {
             let mut state = state.lock();
             let Some(needed) = state.refused_bytes.take() else { return Ok(()) };
             state.reservation = None;
-            (state.account().clone(), needed, state.caller.0.node.capacity())
+            (state.account().clone(), needed, state.bytes_max(), state.caller.0.clone())
         };
-        let extra = needed.min((capacity / 2).saturating_sub(needed)).max(needed / 8);
-        let wanted = needed.saturating_add(extra).min(account.bytes_max()).max(needed);
-        let may_stream = state.lock().caller.0.may_stream.load(Relaxed);
+        let extra = needed.min((caller.node.capacity() / 2).saturating_sub(needed)).max(needed / 8);
+        let wanted = needed.saturating_add(extra).min(bytes_max).max(needed);
+        let may_stream = caller.may_stream.load(Relaxed) || caller.is_streaming.load(Relaxed);
         let exceeds_memory = |code| Error::Rejected { code, message: EXCEEDS_MEMORY.to_owned() };
-        if may_stream && needed > account.bytes_max() {
+        if may_stream && needed > bytes_max {
             return Err(exceeds_memory(Code::BatchTooLarge));
         }
         let reservation = match account.reserve(wanted).await {
@@ -252,6 +259,17 @@ impl MeterState {
         self.reservation.as_ref().map_or(0, Reservation::units)
     }
 
+    /// The most that the request may reserve. A full node overdraws its budget so that the largest item stays readable. A read that
+    /// can be streamed does not need that, and stays within the three quarters that one class may take.
+    fn bytes_max(&self) -> usize {
+        let (caller, bytes_max) = (&self.caller.0, self.account().bytes_max());
+        if caller.may_stream.load(Relaxed) {
+            bytes_max.min(caller.node.capacity() / 4 * 3)
+        } else {
+            bytes_max
+        }
+    }
+
     /// Whether the node has no `bytes` to spare for a request that can do without them.
     fn is_node_busy(&self, bytes: usize) -> bool {
         let node = &self.caller.0.node;
@@ -260,7 +278,7 @@ impl MeterState {
 
     /// Grows the reservation to `bytes`. A failure counts as no refusal, because the request goes on to wait.
     fn grow_if_free(&mut self, bytes: usize) -> bool {
-        let bytes_max = self.account().bytes_max();
+        let bytes_max = self.bytes_max();
         if bytes > bytes_max {
             return false;
         }
@@ -374,6 +392,26 @@ mod tests {
         assert!(meter.reserve_replies(17 * MIB).is_err());
         drop(other);
         assert!(meter.wait_for_memory().await.is_ok() && meter.reserve_replies(17 * MIB).is_ok());
+    }
+
+    /// A read that can be streamed does not overdraw a full node's budget, and counts as no refusal. One of its pages may overdraw it.
+    #[tokio::test(start_paused = true)]
+    async fn a_full_node_streams_rather_than_overdraws() {
+        let memory = RequestMemory::with_capacity(170 * MIB);
+        memory.fit_into(0);
+        let caller = ReplyMemory::new(&memory, &BudgetHolder::default());
+        let meter = caller.scope(async { MemoryMeter::for_read() }).await;
+        caller.allow_streaming(true);
+        assert!(meter.reserve_replies(MIB).is_ok() && meter.reserve_replies(17 * MIB).is_err());
+        let waited = meter.wait_for_memory().await;
+        assert!(matches!(waited, Err(Error::Rejected { message, .. }) if message == EXCEEDS_MEMORY));
+        assert!(memory.refusals().summaries().is_empty());
+
+        caller.allow_streaming(false);
+        caller.set_streaming(true);
+        while meter.reserve_replies(17 * MIB).is_err() {
+            meter.wait_for_memory().await.unwrap();
+        }
     }
 
     /// A thousand large reads are all served, none counts as refused, and no large page is in flight without a reservation.

@@ -87,7 +87,7 @@ impl<'a> StreamedReply<'a> {
         memory: ReplyMemory,
         is_resp3: bool,
     ) -> Self {
-        memory.allow_streaming(true);
+        memory.set_streaming(true);
         Self {
             engine,
             read,
@@ -369,6 +369,6 @@ impl<'a> StreamedReply<'a> {
 
 impl Drop for StreamedReply<'_> {
     fn drop(&mut self) {
-        self.memory.allow_streaming(false);
+        self.memory.set_streaming(false);
     }
 }
