@@ -5,7 +5,7 @@ use crate::query_name::canonical_name;
 use hickory_proto::rr::Name;
 use serde_json::Value;
 use service_registry_engine::RegistryCache;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 
 /// A node that was registered through Consul's catalog.
@@ -29,7 +29,7 @@ impl CatalogNode {
 pub(crate) struct NodeLookupIndex {
     /// By the name in lower case.
     pub(crate) nodes: HashMap<String, CatalogNode>,
-    /// The first node with an address, or else the first service.
+    /// The first node with an address, or else the first service by name.
     pub(crate) names: HashMap<IpAddr, Name>,
 }
 
@@ -39,22 +39,28 @@ impl NodeLookupIndex {
         cache.visit_machines(|name, fields| {
             let address = fields.get("Address").and_then(Value::as_str);
             if let Some(endpoint) = address.and_then(|address| RegisteredEndpoint::new(address, 0, fields)) {
-                index.add_name(&endpoint, &name, "node");
+                if let AddressOrHostName::Address(address) = endpoint.target {
+                    index.add_name(address, &name, "node");
+                }
                 index.nodes.insert(name.to_ascii_lowercase(), CatalogNode { endpoint, name });
             }
         });
+        let mut services = BTreeSet::new();
         for program in cache.iter_instances(None) {
-            if let Some(endpoint) = RegisteredEndpoint::from_instance(&program) {
-                index.add_name(&endpoint, &program.instance.service, "service");
+            if let Some(endpoint) = RegisteredEndpoint::from_instance(&program)
+                && let AddressOrHostName::Address(address) = endpoint.target
+            {
+                services.insert((program.instance.service, address));
             }
+        }
+        for (service, address) in services {
+            index.add_name(address, &service, "service");
         }
         index
     }
 
-    fn add_name(&mut self, endpoint: &RegisteredEndpoint, subject: &str, kind: &str) {
-        if let AddressOrHostName::Address(address) = endpoint.target
-            && !self.names.contains_key(&address)
-        {
+    fn add_name(&mut self, address: IpAddr, subject: &str, kind: &str) {
+        if !self.names.contains_key(&address) {
             self.names.extend(canonical_name(subject, kind).map(|name| (address, name)));
         }
     }

@@ -15,7 +15,9 @@ async fn dns_answers_as_consul_does() {
     let (weights, warning) = (json!({"Passing": 7, "Warning": 3}), json!({"TTL": "1h", "Status": "warning"}));
     let many =
         (0..40).map(|n| json!({"Name": "many", "ID": format!("many-{n}"), "Address": format!("10.4.0.{n}")}));
-    for service in many.chain([
+    // More than a page of instances, whose keys come before those of `Web`.
+    let sidecars = (0..260).map(|n| json!({"Name": "Web2", "ID": format!("sidecar-{n}"), "Address": "::2"}));
+    for service in many.chain(sidecars).chain([
         json!({"Name": "web", "ID": "1", "Address": "10.0.0.7", "Port": 80, "Tags": ["V2"], "Weights": weights}),
         json!({"Name": "Web", "ID": "2", "Address": "[::2]", "Port": 81, "Weights": weights, "Check": warning}),
         json!({"Name": "dual", "Address": "10.0.0.8", "TaggedAddresses": {"lan_ipv6": {"Address": "::8"}}}),

@@ -83,7 +83,7 @@ impl RegistryCache {
         Ok(self.finish_with_machine_checks(gathering).programs)
     }
 
-    /// The instances of `service`, or of all services, copied a page at a time.
+    /// The instances of `service`, or of all services, copied a page at a time. Pages follow the keys, so `web2` can come before `web`.
     #[doc(hidden)]
     pub fn iter_instances(&self, service: Option<&str>) -> Box<dyn Iterator<Item = InstanceWithHealth> + '_> {
         let mut rest =
@@ -386,7 +386,9 @@ pub(crate) mod tests {
         fixture.register_checked_instance("web2", "1");
         let cache = &fixture.catalogue;
         assert_eq!(Vec::from_iter(cache.iter_instances(Some("web"))), cache.programs("web").unwrap());
-        assert_eq!(Vec::from_iter(cache.iter_instances(None)), cache.snapshot().programs);
+        let mut all = Vec::from_iter(cache.iter_instances(None));
+        all.sort_unstable_by_key(|found| (found.instance.service.clone(), found.instance.instance.clone()));
+        assert_eq!(all, cache.snapshot().programs);
     }
 
     /// A watcher of one service has no work when another service changes.
