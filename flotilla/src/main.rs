@@ -30,7 +30,7 @@ const _: () = assert!(!raftstore::mutation::COMPILED || cfg!(debug_assertions), 
 /// allocator.
 #[cfg(not(test))]
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
 
 /// Every command: the binary's own, then those of the recipes and the services.
 fn all_commands() -> Vec<CliCommand> {

@@ -12,6 +12,16 @@ const PURGE_DELAY_VARIABLE: &str = "MIMALLOC_PURGE_DELAY";
 /// With the default of a second, a node that loads a snapshot takes about 100 MiB more at its peak.
 const PURGE_DELAY_MS_WITHIN_LIMIT: &str = "10";
 
+/// mimalloc's variables under a memory limit. What they save would grow while a full node deletes its data, which no brake may stop.
+const ALLOCATOR_OPTIONS: [(&str, &str); 4] = [
+    (PURGE_DELAY_VARIABLE, PURGE_DELAY_MS_WITHIN_LIMIT),
+    // A thread that frees a block takes its page back. What other threads free there is lost to them until that thread collects it.
+    ("MIMALLOC_PAGE_MAX_RECLAIM", "4"),
+    ("MIMALLOC_GENERIC_COLLECT", "1000"),
+    // sled asks for 6 MiB of zeroes per table and hardly touches them. mimalloc must clear reused memory, but not a new mapping.
+    ("MIMALLOC_ARENA_MAX_OBJECT_SIZE", "2048KiB"),
+];
+
 /// Starts anew. Returns only on failure, with `why` in the error.
 pub(crate) fn restart(why: &str) -> Failure {
     crate::logging::flush_stderr_queue();
@@ -27,30 +37,11 @@ pub(crate) fn configure_allocator(memory_bytes_max: u64) -> Result<(), Failure> 
     if !kvserver::has_own_memory_limit(memory_bytes_max) || env::var_os(PURGE_DELAY_VARIABLE).is_some() {
         return Ok(());
     }
-    let options = allocator_options().into_iter().filter(|(name, _)| env::var_os(name).is_none());
+    let options = ALLOCATOR_OPTIONS.into_iter().filter(|(name, _)| env::var_os(name).is_none());
     let error = own_command().envs(options).exec();
     Err(Failure::Failed(format!(
         "the node cannot execute itself ({error}): start it with {PURGE_DELAY_VARIABLE}={PURGE_DELAY_MS_WITHIN_LIMIT}"
     )))
-}
-
-/// mimalloc's variables under a memory limit. What they save would grow while a full node deletes its data, which no brake may stop.
-fn allocator_options() -> Vec<(&'static str, &'static str)> {
-    let mut options = vec![
-        (PURGE_DELAY_VARIABLE, PURGE_DELAY_MS_WITHIN_LIMIT),
-        // A thread that frees a block takes its page back. What other threads free there is lost to them until that thread collects it.
-        ("MIMALLOC_PAGE_MAX_RECLAIM", "4"),
-        ("MIMALLOC_GENERIC_COLLECT", "1000"),
-    ];
-    // Otherwise every mapping gets a new address, and mimalloc's page map grows by 1 KiB that it never frees.
-    let reuses_addresses = [option_env!("HOST_CFLAGS"), option_env!("TARGET_CFLAGS")]
-        .iter()
-        .all(|flags| flags.is_some_and(|flags| flags.contains("-DMI_NO_ALIGNED_HINT")));
-    if reuses_addresses {
-        // sled asks for 6 MiB of zeroes per table and hardly touches them. mimalloc must clear reused memory, but not a new mapping.
-        options.push(("MIMALLOC_ARENA_MAX_OBJECT_SIZE", "2048KiB"));
-    }
-    options
 }
 
 fn own_command() -> Command {
