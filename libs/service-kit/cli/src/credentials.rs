@@ -1,9 +1,11 @@
 //! The token and the certificate authority with which this process connects to nodes. `main` loads them once.
 //!
-//! A token comes from a file or the environment, never from the command line, which every local user can read.
+//! A token comes from a file, the environment or a profile, never from the command line, which every local user can read.
 
 use crate::failure::Failure;
 use crate::invocation::GlobalFlagsAndEnv;
+use crate::profile::{self, ClusterProfile, NO_PROFILE, PROFILE_VARIABLE, ProfileStore};
+use crate::profile_selection::select_profile;
 use client::Credentials;
 use common::text::read_text_file;
 use rustix::fs::{Access, access};
@@ -31,8 +33,15 @@ struct ProcessCredentials {
     token: Option<String>,
     ca_file: Option<PathBuf>,
     is_token_in_environment: bool,
-    /// The value of `FLOTILLA_NODES`.
+    /// The value of `FLOTILLA_NODES`, or else the profile's nodes.
     nodes: Option<String>,
+    store: ProfileStore,
+    /// The profile in use, and its file.
+    profile: Option<(ClusterProfile, PathBuf)>,
+    /// Whether a flag chose the profile, so that the connection variables do not apply.
+    overrides_variables: bool,
+    /// Whether the user asked for no profile.
+    declines_profile: bool,
 }
 
 /// The credentials of this process.
@@ -45,9 +54,72 @@ pub fn process_token() -> Option<&'static str> {
     LOADED.get()?.token.as_deref()
 }
 
-/// The file that `--ca-file` or `FLOTILLA_CA_FILE` names.
+/// As [`process_token`], for an endpoint that the user names apart from `--nodes`. A profile's token goes only to the hosts of
+/// its nodes, and only over TLS if the profile has an authority.
+pub fn token_for_endpoint(url: &str, tls_scheme: &str) -> Option<&'static str> {
+    let token = process_token()?;
+    let Some(profile) = process_profile().filter(|profile| profile.token.as_deref() == Some(token)) else {
+        return Some(token);
+    };
+    let url = reqwest::Url::parse(url).ok()?;
+    let prefix = format!("{}:", url.host_str()?);
+    let is_protected = profile.authority.is_none() || url.scheme() == tls_scheme;
+    (is_protected && profile.nodes.iter().any(|node| node.starts_with(&prefix))).then_some(token)
+}
+
+/// The profile that this process uses. Flags and variables may override parts of it.
+pub fn process_profile() -> Option<&'static ClusterProfile> {
+    LOADED.get()?.profile.as_ref().map(|(profile, _)| profile)
+}
+
+/// The user's profiles.
+pub fn profile_store() -> ProfileStore {
+    LOADED.get().map(|loaded| loaded.store.clone()).unwrap_or_default()
+}
+
+/// A PEM file with the trusted authorities. For a profile in a read-only folder it is the profile itself, so take text
+/// that others will see from [`authority_pem`].
 pub fn ca_file() -> Option<&'static Path> {
-    LOADED.get()?.ca_file.as_deref()
+    static EXPORTED: OnceLock<PathBuf> = OnceLock::new();
+    let loaded = LOADED.get()?;
+    loaded.ca_file.as_deref().or_else(|| {
+        let (profile, file) = loaded.profile.as_ref()?;
+        let authority = profile.authority.as_ref()?;
+        let export = || profile::export_authority(file, authority).unwrap_or_else(|_| file.clone());
+        Some(EXPORTED.get_or_init(export).as_path())
+    })
+}
+
+/// The certificates of the trusted authorities in PEM format, without whatever else their file holds.
+pub fn authority_pem() -> Result<Option<String>, Failure> {
+    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+    const END: &str = "-----END CERTIFICATE-----";
+    let Some(file) = LOADED.get().and_then(|loaded| loaded.ca_file.as_ref()) else {
+        return Ok(process_profile().and_then(|profile| profile.authority.clone()));
+    };
+    let text = read_text_file(file, profile::FILE_BYTES_MAX)
+        .map_err(|error| Failure::on_path("read", file, error))?;
+    let blocks = text.split(BEGIN).skip(1).filter_map(|rest| rest.split_once(END));
+    Ok(Some(blocks.flat_map(|(body, _)| [BEGIN, body, END, "\n"]).collect::<String>().replace('\r', "")))
+}
+
+/// Makes the flotilla commands in `program` use this process's profile, even if another becomes current meanwhile. Variables
+/// that the caller has set on `program` stay.
+pub fn pass_profile_to(program: &mut std::process::Command) {
+    let Some(loaded) = LOADED.get() else { return };
+    let profile = match &loaded.profile {
+        Some((_, file)) => file.as_path(),
+        None if loaded.declines_profile => Path::new(NO_PROFILE),
+        None => return,
+    };
+    if program.get_envs().all(|(set, _)| set != PROFILE_VARIABLE) {
+        program.env(PROFILE_VARIABLE, profile);
+    }
+    for name in ["FLOTILLA_NODES", "FLOTILLA_CA_FILE", "FLOTILLA_TOKEN", "FLOTILLA_TOKEN_FILE"] {
+        if loaded.overrides_variables && program.get_envs().all(|(set, _)| set != name) {
+            program.env_remove(name);
+        }
+    }
 }
 
 /// Whether programs that this process starts find a token in `FLOTILLA_TOKEN`.
@@ -55,14 +127,25 @@ pub fn is_token_inherited() -> bool {
     LOADED.get().is_some_and(|loaded| loaded.is_token_in_environment)
 }
 
-pub(crate) fn environment_nodes() -> Option<&'static str> {
+pub(crate) fn configured_nodes() -> Option<&'static str> {
     LOADED.get()?.nodes.as_deref()
 }
 
-/// Loads the credentials for the rest of this process. A flag overrides its variable, and a token's file overrides the token.
+/// Loads the credentials for the rest of this process. A flag overrides its variable, which overrides the profile, and a
+/// token's file overrides the token.
 pub fn load_credentials(invocation: &GlobalFlagsAndEnv) -> Result<(), Failure> {
-    let file = |flag: &Option<PathBuf>, name| flag.clone().or(invocation.env_var(name).map(PathBuf::from));
-    let inherited = invocation.env_var("FLOTILLA_TOKEN").filter(|token| !is_fencing_token(token));
+    let store = invocation.profiles.clone();
+    // The exit code of a missing resource would tell a script that its key does not exist.
+    let profile = match select_profile(invocation).map_err(|failure| Failure::Usage(failure.to_string()))? {
+        Some(profile) => Some(store.path(&profile.name).map(|file| (profile, file))?),
+        None => None,
+    };
+    // An application must not run with the admin's token from the shell's variables.
+    let overrides_variables =
+        invocation.overrides_variables() || (profile.is_some() && invocation.application.is_some());
+    let variable = |name: &str| invocation.env_var(name).filter(|_| !overrides_variables);
+    let file = |flag: &Option<PathBuf>, name: &str| flag.clone().or(variable(name).map(PathBuf::from));
+    let inherited = invocation.inherited_token().filter(|_| !overrides_variables);
     let wrong = |error: client::Error| Failure::Usage(error.to_string());
     let (mut credentials, mut token) = (Credentials::default(), None);
     if let Some(file) = file(&invocation.token_file, "FLOTILLA_TOKEN_FILE") {
@@ -76,21 +159,32 @@ pub fn load_credentials(invocation: &GlobalFlagsAndEnv) -> Result<(), Failure> {
     if let Some(file) = &ca_file {
         credentials = credentials.with_authority(file).map_err(wrong)?;
     }
-    let nodes = invocation.env_var("FLOTILLA_NODES").map(str::to_owned);
+    let mut nodes = variable("FLOTILLA_NODES").map(str::to_owned);
+    if let Some((profile, file)) = &profile {
+        let refused = |error: client::Error| Failure::Usage(format!("{}: {error}", file.display()));
+        if let (None, Some(text)) = (&token, &profile.token) {
+            credentials = credentials.with_token(text).map_err(refused)?;
+            token = Some(text.clone());
+        }
+        if ca_file.is_none() && profile.authority.is_some() {
+            credentials = credentials.with_authority(file).map_err(refused)?;
+        }
+        // If `--nodes` is given, the variable has not been checked against the profile.
+        nodes = nodes.filter(|_| invocation.nodes_flag.is_none()).or_else(|| Some(profile.nodes.join(",")));
+    }
     let loaded = ProcessCredentials {
         credentials,
         token,
         ca_file,
         is_token_in_environment: inherited.is_some(),
         nodes,
+        store,
+        profile,
+        overrides_variables,
+        declines_profile: invocation.named_profile() == Some(NO_PROFILE),
     };
     assert!(LOADED.set(loaded).is_ok(), "credentials are loaded once");
     Ok(())
-}
-
-/// Whether this is the fencing token that `flotilla lock` passes in the same variable, not an access token.
-fn is_fencing_token(text: &str) -> bool {
-    text.trim().bytes().all(|byte| byte.is_ascii_digit())
 }
 
 /// Reads the token from a file.
@@ -157,12 +251,5 @@ mod tests {
             let file = file.path().display().to_string();
             assert!(why.contains("quotes") && why.contains(&file) && !why.contains("fl_a"), "{why}");
         }
-    }
-
-    /// A lock's fencing token is not sent as an access token.
-    #[test]
-    fn numbers_are_no_tokens() {
-        assert!(is_fencing_token("7") && is_fencing_token("120\n"));
-        assert!(!is_fencing_token("fl_7_0123") && !is_fencing_token("7a"));
     }
 }

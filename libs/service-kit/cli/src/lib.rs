@@ -24,6 +24,7 @@
 //! ```
 
 pub mod arguments;
+pub mod atomic_file;
 pub mod cause;
 mod command;
 pub mod credentials;
@@ -33,6 +34,8 @@ mod invocation;
 mod listing;
 pub mod nodes;
 pub mod output;
+pub mod profile;
+mod profile_selection;
 pub mod program;
 pub mod readyz;
 mod remedy;

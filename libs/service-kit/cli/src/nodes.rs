@@ -21,7 +21,7 @@ const NODES_DEFAULT: &str = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103";
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct NodesFlag {
     #[arg(long, global = true, value_name = "URL,URL", help = format!(
-        "Nodes to connect to first, as host:port or http://host:port, separated by commas [env: FLOTILLA_NODES] [default: {NODES_DEFAULT}]"
+        "Nodes to connect to first, as host:port or http://host:port, separated by commas [env: FLOTILLA_NODES] [default: the profile's, or {NODES_DEFAULT}]"
     ))]
     nodes: Option<String>,
 }
@@ -33,9 +33,9 @@ impl From<String> for NodesFlag {
 }
 
 impl NodesFlag {
-    /// The list that the flag gives, or else `FLOTILLA_NODES`.
+    /// The list that the flag gives, or else `FLOTILLA_NODES`, or else the profile.
     pub fn explicit_list(&self) -> Option<&str> {
-        self.nodes.as_deref().or(credentials::environment_nodes())
+        self.nodes.as_deref().or(credentials::configured_nodes())
     }
 
     /// The given nodes as `host:port`, or those of `flotilla dev`. A malformed list is a [`Failure::Usage`].
