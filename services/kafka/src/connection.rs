@@ -24,6 +24,7 @@ use crate::sasl::SaslState;
 use framing::{Frame, FrameReader, write_frame};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use proto::kafka_relay::KafkaRelayPorts;
 use refusal_log::log_refusal;
 use service_host::{Connection, ConnectionAuth, Failure, MemoryAccount, MemoryClass, TransferPace};
 use std::future::{pending, ready};
@@ -69,6 +70,7 @@ pub(crate) async fn serve_connection(
     let session = ClientSession {
         broker: broker.clone(),
         listener,
+        relay_ports: None,
         auth: auth.clone(),
         peer,
         response_account,
@@ -127,6 +129,7 @@ struct ClientSession {
     auth: ConnectionAuth,
     peer: SocketAddr,
     listener: &'static str,
+    relay_ports: Option<Arc<KafkaRelayPorts>>,
     response_account: MemoryAccount,
     /// How often the process had been paused when the client connected.
     pause_count: u64,
@@ -164,6 +167,10 @@ impl ClientSession {
             let mut reply = Encoder::new(0, false);
             reply.put_slice(self.sasl.advance(&self.auth, &bytes)?.as_bytes());
             return self.enqueue(ready(Ok(Some(reply)))).await;
+        }
+        if let Some(ports) = KafkaRelayPorts::from_frame(&bytes) {
+            self.relay_ports = Some(Arc::new(ports));
+            return Ok(());
         }
         let (header, request) =
             decode_request(bytes).inspect_err(|error| log_refusal(&self.broker.host, self.peer, error))?;
@@ -253,6 +260,7 @@ impl ClientSession {
             client_id: header.client_id,
             peer: self.peer,
             listener: self.listener,
+            relay_ports: self.relay_ports.clone(),
             memory: ResponseMemory::new(self.response_account.clone()),
             idle_partitions: self.idle_partitions.clone(),
             input_open: self.input_open.clone(),

@@ -4,6 +4,7 @@ use crate::broker::{Broker, BrokerInfo};
 use crate::error_code::ErrorCode;
 use crate::idle_partitions::IdlePartitions;
 use crate::response_memory::ResponseMemory;
+use proto::kafka_relay::KafkaRelayPorts;
 use service_host::{Caller, Right};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,6 +28,8 @@ pub(crate) struct RequestContext {
     pub(crate) peer: SocketAddr,
     /// The name of the listener that accepted the connection.
     pub(crate) listener: &'static str,
+    /// Set if the client connects through `flotilla run --app`.
+    pub(crate) relay_ports: Option<Arc<KafkaRelayPorts>>,
     pub(crate) memory: ResponseMemory,
     pub(crate) idle_partitions: IdlePartitions,
     /// The connection drops the sender when its input ends.
@@ -36,6 +39,10 @@ pub(crate) struct RequestContext {
 impl RequestContext {
     /// The host and port at which this client reaches `broker`: its main address if it lacks the client's listener.
     pub(crate) fn address_of(&self, broker: &BrokerInfo) -> (String, i32) {
+        if let Some(ports) = &self.relay_ports {
+            let port = u64::try_from(broker.id).ok().and_then(|node| ports.port_of(node));
+            return ("127.0.0.1".to_owned(), port.unwrap_or(ports.bootstrap).into());
+        }
         let address = broker.listeners.get(self.listener).unwrap_or(&broker.address);
         (address.host.clone(), address.port.into())
     }

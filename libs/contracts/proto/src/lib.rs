@@ -29,6 +29,8 @@ mod error_reason;
 pub mod fuzzing;
 mod headers;
 mod ids;
+#[doc(hidden)]
+pub mod kafka_relay;
 mod lease;
 mod level;
 mod lifecycle;
