@@ -1,7 +1,6 @@
 //! The commands that use a cluster or its files, one module each, and the command line that leads to them.
 
 mod admin;
-mod atomic_file;
 pub(crate) mod automation;
 pub(crate) mod backup;
 mod backup_error;
@@ -22,6 +21,7 @@ pub(crate) mod manual;
 pub(crate) mod node_command;
 mod observer;
 mod offline;
+pub(crate) mod profile;
 pub(crate) mod rate_limit;
 pub(crate) mod ready;
 pub(crate) mod recover;

@@ -14,11 +14,12 @@ use clap::FromArgMatches;
 use commands::bench;
 use commands::{
     automation, backup, cert, controller, damage, doctor, group, help, inspect, kv, manual, node_command,
-    rate_limit, ready, recover, replicas, restore, setting, shard, space, status, synonyms, token, top,
-    upgrade, verify,
+    profile, rate_limit, ready, recover, replicas, restore, setting, shard, space, status, synonyms, token,
+    top, upgrade, verify,
 };
 use server::supervisor::SystemdNotifier;
 use server::{config, dev, node_lifecycle, reexec, reload};
+use service_cli::profile::ProfileStore;
 use service_cli::{CliCommand, CommandHelpGroup, Failure, GlobalFlagsAndEnv, block_on, credentials};
 use std::io::IsTerminal;
 use std::process::ExitCode;
@@ -46,6 +47,15 @@ fn all_commands() -> Vec<CliCommand> {
             manual::write_man_pages(&args, help::root_command(&all_commands()))
         }),
         CliCommand::new_standalone("server", Cluster, "Run one node", run_server),
+        CliCommand::new_standalone(
+            "profile",
+            Cluster,
+            "Choose the cluster that commands use",
+            |args, invocation| {
+                start_logging(&invocation, logging::COMMAND_FILTER)?;
+                profile::run(args, &invocation)
+            },
+        ),
         CliCommand::new("ready", Cluster, "Wait until nodes are ready", ready::run),
         CliCommand::new("top", Cluster, "Watch requests and latencies live", top::run),
         CliCommand::new("node", Cluster, "List, drain and delete nodes", node_command::run),
@@ -137,6 +147,8 @@ fn parse_and_run_command() -> Result<ExitCode, Failure> {
     let mut matches = synonyms::parse_command_line(&commands, std::env::args_os().collect());
     let mut invocation = GlobalFlagsAndEnv::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     invocation.environment = collect_env_vars()?;
+    invocation.profiles = ProfileStore::locate(std::env::var_os("XDG_CONFIG_HOME"), std::env::var_os("HOME"));
+    invocation.read_command_arguments(&matches);
     backup::storage::StorageArgs::load_environment(|name| std::env::var(name).ok());
     let (name, matches) = matches.remove_subcommand().expect("clap requires a command");
     let command = commands.into_iter().find(|command| command.definition.get_name() == name);
@@ -175,6 +187,10 @@ fn run_dev(args: dev::DevArgs, invocation: GlobalFlagsAndEnv) -> Result<ExitCode
     logging::start_stderr_queue()?;
     let log = start_logging(&invocation, logging::DEV_FILTER)?;
     node_lifecycle::restrict_umask();
+    // The lock lasts until the process ends. A second `dev` waits for it, and so takes over from the first.
+    let profiles = invocation.profiles.clone();
+    let announce = move || std::mem::forget(profiles.lock_for_dev());
+    std::thread::Builder::new().name("profile-lock".into()).spawn(announce).map_err(Failure::from_error)?;
     // Dropped after the runtime, when nothing writes there any more.
     let mut place = None;
     match block_on(0, dev::run(args, &mut place, descriptors::raise_open_file_limit(), log.tail_buffer()))? {

@@ -41,12 +41,16 @@ impl Program {
     }
 }
 
-/// A command that inherits no `FLOTILLA_` variable, which could change what it does.
+/// A command that inherits no `FLOTILLA_` variable and none of the user's profiles, which could change what it does.
 pub fn command_without_settings(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("FLOTILLA_")) {
         command.env_remove(name);
     }
+    command.env(
+        "XDG_CONFIG_HOME",
+        std::env::temp_dir().join(format!("flotilla-test-config-{}", std::process::id())),
+    );
     command
 }
 

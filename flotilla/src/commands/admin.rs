@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use service_cli::arguments::{SLOW_RESPONSE_NOTICE, parse_timeout};
 use service_cli::cause::{self, RequestFailureCause};
-use service_cli::nodes::NO_ANSWER_ADVICE;
+use service_cli::nodes::no_answer_advice;
 use service_cli::output::OutputFormat;
 use service_cli::terminal::{print_data, print_text};
 use service_cli::{ConnectionAdvice, Failure, NodesFlag, RouteCall, RouteSender, credentials, escape};
@@ -296,7 +296,7 @@ async fn send_to_first_reachable(
         }))
     };
     let answered = nodes.request(RetryPolicy::ONE_ROUND, attempt).await;
-    answered.map_err(|round| Failure::Failed(format!("no node answered: {round}; {NO_ANSWER_ADVICE}")))?
+    answered.map_err(|round| Failure::Failed(format!("no node answered: {round}; {}", no_answer_advice())))?
 }
 
 /// `nodes` with the first ready one in front. A node that is cut off accepts requests, but lets them time out.

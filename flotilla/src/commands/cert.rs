@@ -2,7 +2,6 @@
 
 mod host;
 
-use crate::commands::atomic_file::{AtomicFile, OPEN, SECRET};
 use crate::ownership::print_required_owner;
 use common::text::{TextError, read_bytes, read_text_file};
 use jiff::tz::TimeZone;
@@ -17,6 +16,7 @@ use rustls::pki_types::pem::PemObject;
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::arguments::parse_duration;
+use service_cli::atomic_file::{AtomicFile, OPEN, SECRET};
 use service_cli::output::OutputFormat;
 use service_cli::terminal::print_text;
 use std::fs;

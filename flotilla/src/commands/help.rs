@@ -45,7 +45,7 @@ pub(crate) const VERBS: [(&str, &[&str]); 4] = [
 const GLOBAL_HEADING: &str = "Global options";
 
 /// The options under [`GLOBAL_HEADING`], in their order.
-const GLOBAL_OPTIONS: [&str; 5] = ["nodes", "timeout", "token-file", "ca-file", "log"];
+const GLOBAL_OPTIONS: [&str; 6] = ["nodes", "timeout", "profile", "token-file", "ca-file", "log"];
 
 /// Commands that use a cluster, but whose `--timeout` does not limit a request.
 const OWN_TIMEOUT: [&str; 2] = ["mapreduce run", "ready"];

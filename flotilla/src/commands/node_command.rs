@@ -1,8 +1,8 @@
 //! `flotilla node …`: lists, shows, drains and deletes nodes.
 
 use crate::commands::admin::{self, AdminCommandArgs, AdminConnectionArgs};
-use crate::commands::drain;
 use crate::commands::group::{all_groups, format_groups};
+use crate::commands::{drain, profile};
 use clap::Subcommand;
 use kvserver::service::{ControllerMapJson, GroupJson, NodeJson};
 use serde_json::json;
@@ -124,7 +124,14 @@ async fn delete_node(admin: &AdminConnectionArgs, args: DeleteNodeArgs) -> Resul
     let DeleteNodeArgs { node, discard_chunks } = args;
     let request = RouteCall::delete(format!("/v1/cluster/nodes/{node}")).reporting_missing();
     let request = if discard_chunks { request.with_param("discard-chunks", true) } else { request };
-    admin::request_map_change(admin, request, &format!("n{node} is forgotten")).await
+    let mut address = None;
+    if service_cli::credentials::process_profile().is_some() {
+        let map = admin::fetch_map(&admin.without_expect_flag()).await?;
+        address = map.nodes.iter().find(|known| known.id == node).map(|known| known.http.clone());
+    }
+    admin::request_map_change(admin, request, &format!("n{node} is forgotten")).await?;
+    profile::record_change(&|profile| profile.nodes.retain(|known| Some(known) != address.as_ref()));
+    Ok(())
 }
 
 /// Formats in milliseconds unless the time is whole seconds.

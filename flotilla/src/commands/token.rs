@@ -3,7 +3,7 @@
 mod logins;
 
 use crate::commands::admin::{self, AdminCommandArgs, AdminConnectionArgs, EXIT_CODES};
-use crate::commands::atomic_file::{AtomicFile, SECRET};
+use crate::commands::profile;
 use crate::ownership::print_required_owner;
 use access::{AssignableTokenRole, Grant, KeyScope, NODE_PREFIX, RESOURCE_SCOPES, TokenReach, is_token_name};
 use clap::Subcommand;
@@ -15,6 +15,7 @@ use kvserver::{RecoveryKey, fresh_token};
 use logins::ChosenLoginArgs;
 use serde_json::json;
 use service_cli::arguments::{parse_duration, to_millis};
+use service_cli::atomic_file::{AtomicFile, SECRET};
 use service_cli::terminal::{self, print_text};
 use service_cli::{Failure, RouteCall};
 use std::io;
@@ -288,12 +289,13 @@ async fn issue_token(
     admin::print_response(admin, &json.to_string(), || Ok(text))
 }
 
-/// Sends the request for a secret, and prints the warnings about its token.
+/// Sends the request for a secret, updates the profiles that need it, and prints the warnings about its token.
 async fn request_credentials(
     admin: &AdminConnectionArgs,
     asking: RouteCall,
 ) -> Result<IssuedCredentialsJson, Failure> {
     let credentials: IssuedCredentialsJson = asking.fetch(admin).await?;
+    profile::record_new_secret(&credentials.issued.token);
     for warning in reach_of(&credentials.issued.about, credentials.reach.as_ref()).warnings {
         terminal::print_note(&format!("warning: {warning}"));
     }

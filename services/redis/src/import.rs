@@ -57,7 +57,8 @@ pub(crate) fn run(args: &RedisImportArgs) -> Result<(), Failure> {
     let password = std::env::var("REDISCLI_AUTH").ok();
     let source =
         RedisServer::new("source", &args.source, password.as_deref(), args.source_ca_file.as_deref())?;
-    let target = RedisServer::new("target", &args.to, credentials::process_token(), credentials::ca_file())?;
+    let token = credentials::token_for_endpoint(&args.to, "rediss");
+    let target = RedisServer::new("target", &args.to, token, credentials::ca_file())?;
     let (mut source, mut target) =
         (ImportSource::connect(source, args.timeout)?, ImportTarget::connect(target, args.timeout)?);
     let before = source.describe()?;

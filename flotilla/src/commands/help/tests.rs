@@ -191,7 +191,8 @@ fn global_options_come_last() {
         let listed = first_words.filter(|word| word.starts_with('-') && *word != "--timeout");
         let nodes =
             command.get_arguments().any(|it| is_node_list(it) && !it.is_hide_set()).then_some("--nodes");
-        let is_right = listed.eq(nodes.into_iter().chain(["--token-file", "--ca-file", "--log"]));
+        let is_right =
+            listed.eq(nodes.into_iter().chain(["--profile", "--token-file", "--ca-file", "--log"]));
         (!is_right).then_some(help)
     });
 }

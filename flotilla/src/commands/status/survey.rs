@@ -9,7 +9,7 @@ use common::btree::CollectBTree;
 use common::sort::SortIndirect;
 use common::task::SpawnBoxed;
 use futures_util::future::join_all;
-use service_cli::nodes::NO_ANSWER_ADVICE;
+use service_cli::nodes::no_answer_advice;
 use service_cli::readyz::first_unready_reason;
 use service_cli::{ConnectionAdvice, Failure, NodesFlag, credentials};
 use std::collections::{BTreeMap, BTreeSet};
@@ -142,7 +142,7 @@ fn all_unreachable_message(reports: &[NodeStatusReport]) -> Option<String> {
     let remedies = reports.iter().filter_map(|report| report.error.as_ref()?.remedy);
     let remedies: BTreeSet<&str> = remedies.map(ConnectionAdvice::advice).collect_set();
     let advice = match remedies.is_empty() {
-        true => NO_ANSWER_ADVICE.to_owned(),
+        true => no_answer_advice().to_owned(),
         false => remedies.into_iter().collect::<Vec<_>>().join("; "),
     };
     (errors.len() == reports.len()).then(|| format!("{}; {advice}", errors.join("; ")))

@@ -79,6 +79,7 @@ impl BackupLauncher {
             "--scheduled",
             "--output=json",
             "--log=warn",
+            "--profile=none",
         ]);
         command.args(["--keep", &schedule.keep.to_string(), "--nodes", &own.spec.http]);
         command.args(schedule.without_files.then_some("--without-files"));

@@ -20,10 +20,11 @@ use toml::de::{DeTable, DeValue, ValueDeserializer};
 const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// Variables of other commands, which cause no warning.
-const OTHER_VARIABLES: [&str; 5] = [
+const OTHER_VARIABLES: [&str; 6] = [
     "FLOTILLA_BACKUP_PASSPHRASE",
     "FLOTILLA_CA_FILE",
     "FLOTILLA_NODES",
+    "FLOTILLA_PROFILE",
     "FLOTILLA_TOKEN",
     "FLOTILLA_TOKEN_FILE",
 ];

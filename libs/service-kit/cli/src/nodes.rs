@@ -14,6 +14,14 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The advice that is shown if no node answers.
 pub const NO_ANSWER_ADVICE: &str = "is `flotilla dev` running? --nodes or FLOTILLA_NODES names other nodes";
 
+/// [`NO_ANSWER_ADVICE`], or its counterpart for a process that uses a profile.
+pub fn no_answer_advice() -> &'static str {
+    match credentials::process_profile() {
+        Some(_) => "are the profile's nodes running? `flotilla profile list` shows them",
+        None => NO_ANSWER_ADVICE,
+    }
+}
+
 /// Where a cluster of `flotilla dev` listens.
 const NODES_DEFAULT: &str = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103";
 
@@ -66,7 +74,7 @@ impl NodesFlag {
     pub async fn connect_with_timeout(&self, timeout: Duration) -> Result<Client, Failure> {
         match Client::builder().config(self.client_config(timeout)?).connect().await {
             Err(client::Error::Unavailable { last, .. }) => {
-                let unanswered = format!("no node answered: {last}; {NO_ANSWER_ADVICE}");
+                let unanswered = format!("no node answered: {last}; {}", no_answer_advice());
                 Err(Failure::Failed(
                     first_unready_reason(self.seed_addresses()?).await?.unwrap_or(unanswered),
                 ))

@@ -86,6 +86,7 @@ impl SupervisedProcess {
         let has_group = !signals::is_at_terminal();
         let mut command = Command::new(program);
         command.args(arguments).kill_on_drop(true).envs(variables.iter().map(|(name, value)| (name, value)));
+        crate::credentials::pass_profile_to(command.as_std_mut());
         if has_group {
             command.process_group(0);
         }

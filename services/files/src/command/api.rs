@@ -20,7 +20,7 @@ use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use service_cli::credentials::process_credentials;
-use service_cli::nodes::NO_ANSWER_ADVICE;
+use service_cli::nodes::no_answer_advice;
 use service_cli::{Failure, NodesFlag};
 use std::ops::Range;
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub(super) struct FilesApi {
 impl FilesApi {
     pub(super) async fn connect(nodes: &NodesFlag, options: TransferOptions) -> Result<Self, Failure> {
         let files = FileClient::connect(nodes.seed_addresses()?, process_credentials(), options).await;
-        Ok(Self { files: files.map_err(|error| Error::from_client(error, NO_ANSWER_ADVICE))? })
+        Ok(Self { files: files.map_err(|error| Error::from_client(error, no_answer_advice()))? })
     }
 
     pub(super) async fn buckets(&self) -> Result<Vec<BucketInfo>, Error> {

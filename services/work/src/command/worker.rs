@@ -4,7 +4,7 @@ use super::tasks::format_worker;
 use clap::{Args, Subcommand};
 use client::{Client, Code, Error};
 use service_cli::arguments::parse_duration;
-use service_cli::nodes::NO_ANSWER_ADVICE;
+use service_cli::nodes::no_answer_advice;
 use service_cli::output::OutputFormat;
 use service_cli::program::EXIT_CLUSTER;
 use service_cli::signals::ShutdownSignalReceiver;
@@ -174,7 +174,7 @@ async fn await_cluster(cluster: &client::Config) -> Result<Client, Failure> {
             connected => return connected.map_err(|error| Failure::from(error).or_exit_code(EXIT_CLUSTER)),
         };
         if logged.is_none_or(|logged| logged.elapsed() >= NOTICE_INTERVAL) {
-            tracing::warn!("worker waits for the cluster: {why}; {NO_ANSWER_ADVICE}");
+            tracing::warn!("worker waits for the cluster: {why}; {}", no_answer_advice());
             logged = Some(Instant::now());
         }
         sleep(RETRY_INTERVAL).await;

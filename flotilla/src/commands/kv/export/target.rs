@@ -1,7 +1,7 @@
 //! Where an export goes: to stdout, or to a file that appears when it is complete. It replaces only a regular file.
 
-use crate::commands::atomic_file::AtomicFile;
 use service_cli::Failure;
+use service_cli::atomic_file::AtomicFile;
 use service_cli::output::EscapingStdoutWriter;
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::path::{Path, PathBuf};
@@ -74,7 +74,7 @@ mod tests {
         std::fs::write(&place, "earlier").unwrap();
         let mut target = ExportSink::create_file(&place).unwrap();
         target.write(b"new").unwrap();
-        let is_seen = crate::commands::atomic_file::open_unnamed_file(folder.path(), MODE).is_none();
+        let is_seen = service_cli::atomic_file::open_unnamed_file(folder.path(), MODE).is_none();
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1 + usize::from(is_seen));
         drop(target);
         assert_eq!(std::fs::read(&place).unwrap(), b"earlier");
