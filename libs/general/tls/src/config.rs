@@ -4,9 +4,10 @@ use crate::files::{CertificateFiles, Error, load_certificates, load_private_key,
 use crate::mode::TlsMode;
 use crate::peers::{PeerVerifier, check_peer_hostname};
 use crate::provider::{client_config_builder, crypto_provider};
-use crate::self_check::{CertificateProblem, CertificateSelfChecker};
+use crate::self_check::{CertificateProblem, CertificateSelfChecker, covers_host};
 use crate::validity::{ValidityPeriod, parse_validity};
 use crate::verifier::{self, ServerVerifier};
+use crate::visitor_certificates::VisitorCertificates;
 use common::refusals::RefusalLog;
 use rustls::client::WebPkiServerVerifier;
 use rustls::server::WebPkiClientVerifier;
@@ -46,6 +47,7 @@ impl From<CertificateFiles> for TlsSettings {
 pub struct Tls {
     state: RwLock<LoadedTlsState>,
     refusals: RefusalLog,
+    visitors: VisitorCertificates,
 }
 
 /// The configuration for new connections.
@@ -79,7 +81,7 @@ impl Tls {
     /// Names the invalid file.
     pub fn new(mode: TlsMode, settings: impl Into<TlsSettings>) -> Result<Self, Error> {
         let state = RwLock::new(LoadedTlsState::default().reloaded_with(mode, settings.into())?);
-        Ok(Self { state, refusals: RefusalLog::default() })
+        Ok(Self { state, ..Self::default() })
     }
 
     /// Applies the mode, settings and current files; returns whether anything changed. On error nothing changes. It is also
@@ -146,7 +148,29 @@ impl Tls {
     pub fn unnamed<'a>(&self, hosts: impl IntoIterator<Item = &'a str>) -> Vec<&'a str> {
         let state = self.read_state();
         let Some(identity) = &state.identity else { return Vec::new() };
-        hosts.into_iter().filter(|host| !identity.self_check.covers_host(host)).collect()
+        hosts.into_iter().filter(|host| !covers_host(&identity.self_check.chain, host)).collect()
+    }
+
+    /// Whether this process has a certificate of its own that is valid for `host`.
+    pub fn covers_host(&self, host: &str) -> bool {
+        self.read_state()
+            .identity
+            .as_ref()
+            .is_some_and(|identity| covers_host(&identity.self_check.chain, host))
+    }
+
+    /// The certificates that ports for clients choose from by SNI. A reload leaves them alone.
+    pub fn visitor_certificates(&self) -> &VisitorCertificates {
+        &self.visitors
+    }
+
+    /// The mode of an HTTP port that has none of its own. It accepts TLS as soon as there is a certificate to show.
+    #[doc(hidden)]
+    pub fn http_port_mode(&self) -> TlsMode {
+        match self.mode() {
+            TlsMode::Off if !self.visitors.is_empty() => TlsMode::Accept,
+            mode => mode,
+        }
     }
 
     /// The configuration for accepting connections; `None` if TLS is off.
@@ -263,10 +287,9 @@ impl LoadedRustlsConfigs {
         let for_clients = server().with_no_client_auth().with_single_cert(chain.clone(), own.clone_key());
         let for_nodes =
             server().with_client_cert_verifier(nodes).with_single_cert(chain.clone(), own.clone_key());
-        let mut for_clients = for_clients.map_err(mismatch)?;
+        let for_clients = for_clients.map_err(mismatch)?;
         let is_peer = check_peer_hostname(&chain[0], peer_hostnames).is_ok();
         let validity = chain.iter().filter_map(parse_validity).min_by_key(|validity| validity.expires);
-        for_clients.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(Self {
             for_clients: Arc::new(for_clients),
             for_nodes: Arc::new(for_nodes.map_err(mismatch)?),

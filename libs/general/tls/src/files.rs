@@ -58,7 +58,7 @@ fn read_pem(path: &Path) -> Result<Vec<u8>, Error> {
 }
 
 /// Describes why no `what` could be read from a file, without quoting its contents.
-fn describe_pem_error(error: pem::Error, what: &str) -> String {
+pub(crate) fn describe_pem_error(error: pem::Error, what: &str) -> String {
     let damaged = |how| format!("it is damaged, copy it again: {how}");
     match error {
         pem::Error::MissingSectionEnd { .. } => damaged("an -----END line is missing"),

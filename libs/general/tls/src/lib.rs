@@ -3,7 +3,8 @@
 //! # Vocabulary
 //! An **authority** (CA) signs certificates. A **certificate** lists its holder's names and addresses, and the holder's
 //! private **key** proves ownership. Nodes authenticate with certificates, clients with tokens. Any certificate signed by
-//! the CA identifies a node, unless the allowed peer names are configured.
+//! the CA identifies a node, unless the allowed peer names are configured. A **visitor certificate** is for a public host name: ports
+//! for clients choose it by SNI, and the port for nodes never shows it.
 //!
 //! # Migration
 //! A listener can accept both plain and encrypted connections, because no other supported protocol starts with TLS's first
@@ -22,10 +23,12 @@ mod provider;
 mod refusals;
 mod self_check;
 mod server_stream;
+mod sni;
 #[cfg(test)]
 mod tests;
 mod validity;
 mod verifier;
+mod visitor_certificates;
 
 pub use config::{Tls, TlsListenerAudience, TlsSettings, client_config_with_ca};
 pub use error_messages::{ErrorExplainingStream, explain_tls_error};
@@ -34,9 +37,14 @@ pub use grpc::{ClientAuthority, client_config_with_certificate};
 pub use mode::TlsMode;
 pub use peers::is_peer_hostname;
 #[doc(hidden)]
+pub use plain_http::https_redirect_response;
+#[doc(hidden)]
 pub use refusals::{record_handshake_error, record_server_certificate_error};
 pub use server_stream::MaybeTlsStream;
+#[doc(hidden)]
+pub use sni::ClientPortPolicy;
 pub use verifier::{plaintext_client_config, system_roots_client_config};
+pub use visitor_certificates::{VisitorCertificate, VisitorCertificates};
 
 #[doc(hidden)]
 pub use compat::*;

@@ -1,4 +1,5 @@
-//! Rejects a plain connection at a listener that requires TLS. An HTTP client gets a 400 that tells it to use `https`; a client of
+//! Rejects a plain connection at a listener that requires TLS. A browser gets a redirect, and another HTTP client a 400 that
+//! tells it to use `https`: after a redirect, a program would keep sending its token in plaintext. A client of
 //! any other protocol gets nothing. No byte of the connection reaches the server behind the listener.
 
 use std::io;
@@ -104,8 +105,51 @@ fn contains_ignore_case(bytes: &[u8], part: &[u8]) -> bool {
     bytes.windows(part.len()).any(|window| window.eq_ignore_ascii_case(part))
 }
 
-/// A problem document like those of the HTTP API.
+/// The value of the header `name`, if its whole line has arrived.
+fn header_value<'a>(head: &'a [u8], name: &str) -> Option<&'a str> {
+    head.split_inclusive(|byte| *byte == b'\n').skip(1).find_map(|line| {
+        let (found, value) = std::str::from_utf8(line).ok()?.strip_suffix('\n')?.split_once(':')?;
+        found.eq_ignore_ascii_case(name).then_some(value.trim())
+    })
+}
+
+/// A response with `status` that sends the request `head` to the same host and path by HTTPS; `None` if either is malformed.
+/// `https_port` gets the port in the `Host` header.
+pub fn https_redirect_response(
+    head: &[u8],
+    status: &str,
+    https_port: &dyn Fn(Option<u16>) -> u16,
+) -> Option<String> {
+    let target = std::str::from_utf8(head.split(|byte| *byte == b' ').nth(1)?).ok()?;
+    let authority = header_value(head, "host")?;
+    let (host, port) = match authority.rsplit_once(':').filter(|_| !authority.ends_with(']')) {
+        Some((host, port)) => (host, Some(port.parse().ok()?)),
+        None => (authority, None),
+    };
+    let is_host = !host.is_empty()
+        && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte));
+    let is_path = target.starts_with('/') && !target.contains(char::is_control);
+    let port = match https_port(port) {
+        443 => String::new(),
+        port => format!(":{port}"),
+    };
+    (is_host && is_path).then(|| {
+        format!(
+            "HTTP/1.1 {status}\r\nlocation: https://{host}{port}{target}\r\ncontent-length: 0\r\n\
+             connection: close\r\n\r\n"
+        )
+    })
+}
+
+/// A redirect to the same port for a browser; otherwise a problem document like those of the HTTP API.
 fn https_required_response(head: &[u8]) -> Vec<u8> {
+    if head.starts_with(b"GET ")
+        && header_value(head, "accept").is_some_and(|accept| accept.contains("text/html"))
+        && let Some(redirect) =
+            https_redirect_response(head, "307 Temporary Redirect", &|port| port.unwrap_or(80))
+    {
+        return redirect.into_bytes();
+    }
     // Released flotilla clients fail over to another node only after a retryable error.
     let retryable = contains_ignore_case(head, OWN_CLIENT_HEADER);
     let document = format!(
@@ -164,6 +208,23 @@ mod tests {
         assert!(reply_to(b"HEAD / HTTP/1.1\r\n\r\n", 64).await.ends_with("close\r\n\r\n"));
         let own = reply_to(b"GET / HTTP/1.1\r\nSec-Flotilla: 1\r\n\r\n", 64).await;
         assert!(own.contains("\"retryable\":true"), "{own}");
+    }
+
+    /// A browser is sent to the same port by HTTPS, unless its host or path is malformed.
+    #[tokio::test(start_paused = true)]
+    async fn browsers_are_redirected() {
+        for (host, path, expected) in [
+            ("a.test:8443", "/cart?x=1", "location: https://a.test:8443/cart?x=1\r\n"),
+            ("a.test:443", "/", "location: https://a.test/\r\n"),
+            ("[::1]", "/", "location: https://[::1]:80/\r\n"),
+            ("a@b.test", "/", "https_required"),
+            ("a.test", "/\rx", "https_required"),
+            ("a.test", ".b.test/", "https_required"),
+        ] {
+            let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nAccept: text/html,*/*\r\n\r\n");
+            let reply = reply_to(request.as_bytes(), 64).await;
+            assert!(reply.contains(expected), "{reply}");
+        }
     }
 
     /// Other protocols are closed at once without a byte, and an unfinished request when the timeout ends.

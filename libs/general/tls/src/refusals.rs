@@ -1,10 +1,12 @@
 //! Records failed handshakes as refusals, each with what the operator can do about it.
 
+use crate::sni::{CertificateMismatch, SniResolver};
 use common::error::find_cause;
 use common::refusals::{Refusal, RefusalKind, RefusalLog};
 use rustls::{AlertDescription as Alert, CertificateError, Error};
 use std::fmt::Display;
 use std::io;
+use std::sync::Arc;
 
 type ReasonAndRemedy = (&'static str, &'static str);
 
@@ -13,6 +15,7 @@ pub(crate) struct HandshakeRecorder {
     pub(crate) refusals: RefusalLog,
     pub(crate) source: &'static str,
     pub(crate) peer: String,
+    pub(crate) resolver: Option<Arc<SniResolver>>,
 }
 
 /// Records why a handshake between `source` and `peer` failed. A connection that just ends, as a port probe does, is no refusal.
@@ -47,13 +50,37 @@ pub fn record_server_certificate_error(
 
 impl HandshakeRecorder {
     pub(crate) fn record_error(&self, error: &io::Error) {
-        record_handshake_error(&self.refusals, self.source, &self.peer, error);
+        if !self.record_mismatch() {
+            record_handshake_error(&self.refusals, self.source, &self.peer, error);
+        }
+    }
+
+    /// Records that the client has left because no valid certificate has its host name; returns whether that is so.
+    pub(crate) fn record_mismatch(&self) -> bool {
+        let Some((mismatch, name)) = self.resolver.as_ref().and_then(|it| it.mismatch.get()) else {
+            return false;
+        };
+        let (kind, reason, remedy) = match mismatch {
+            CertificateMismatch::UnknownName => (
+                RefusalKind::HostName,
+                "no certificate has the host name that a client asks for",
+                "if the name is yours, use flotilla cert order or flotilla cert add, or add it to tls.certificate",
+            ),
+            CertificateMismatch::Expired => (
+                RefusalKind::Certificate,
+                "a visitor certificate has expired or is not valid yet",
+                "find it with flotilla cert list, and renew or replace it",
+            ),
+        };
+        let refusal = Refusal { kind, source: self.source, reason, remedy };
+        self.refusals.record(refusal, &format_args!("{} asks for {name}", self.peer));
+        true
     }
 
     pub(crate) fn record_plaintext(&self) {
         let (reason, remedy) = (
             "a client does not encrypt, and this port requires TLS",
-            "enable TLS at the client, or change tls.mode",
+            "enable TLS at the client, or change tls.mode; a service's listen address may end in /passthrough, /redirect or /plaintext",
         );
         let refusal = Refusal { kind: RefusalKind::Connection, source: self.source, reason, remedy };
         self.refusals.record(refusal, &self.peer);
@@ -144,7 +171,6 @@ fn explain_invalid_certificate(error: &CertificateError) -> ReasonAndRemedy {
 mod tests {
     use super::*;
     use rustls::OtherError;
-    use std::sync::Arc;
 
     /// A refused certificate is found inside a client's error. A server that is down is no refusal.
     #[test]

@@ -53,13 +53,13 @@ impl CertificateSelfChecker {
             .and_then(|()| by_nodes().map_err(flaw(CertificateRejectionScope::Nodes)))
             .err()
     }
+}
 
-    /// Whether the certificate is valid for `host`, a name or an address.
-    pub(crate) fn covers_host(&self, host: &str) -> bool {
-        let own = self.chain.first().and_then(|own| ParsedCertificate::try_from(own).ok());
-        let name = ServerName::try_from(host.trim_start_matches('[').trim_end_matches(']')).ok();
-        own.zip(name).is_some_and(|(own, name)| verify_server_name(&own, &name).is_ok())
-    }
+/// Whether the first certificate is valid for `host`, a name or an address.
+pub(crate) fn covers_host(chain: &[CertificateDer<'_>], host: &str) -> bool {
+    let own = chain.first().and_then(|own| ParsedCertificate::try_from(own).ok());
+    let name = ServerName::try_from(host.trim_start_matches('[').trim_end_matches(']')).ok();
+    own.zip(name).is_some_and(|(own, name)| verify_server_name(&own, &name).is_ok())
 }
 
 /// The reason, and what to do about it.

@@ -9,8 +9,10 @@
 
 use crate::config::{Tls, TlsListenerAudience};
 use crate::grpc::{self, ClientAuthority};
+use crate::mode::TlsMode;
 use crate::plain_http::PlaintextRejectionState;
 use crate::refusals::HandshakeRecorder;
+use crate::sni::{ClientPortPolicy, SniResolver};
 use common::refusals::RefusalLog;
 use rustls::ServerConfig;
 use std::fmt::Display;
@@ -37,6 +39,7 @@ pub(crate) const UNSENT_BYTES_MAX: usize = 16 << 10;
 /// An accepted connection that detects whether its client uses TLS.
 pub struct MaybeTlsStream<S> {
     phase: TlsDetectionState<S>,
+    /// Kept until the first read: some clients check the host name after the handshake, and then just close.
     recorder: Option<Box<HandshakeRecorder>>,
 }
 
@@ -45,6 +48,8 @@ enum TlsDetectionState<S> {
     New {
         stream: PeekedStream<S>,
         config: Arc<ServerConfig>,
+        /// `None` at the port for nodes.
+        resolver: Option<Arc<SniResolver>>,
         /// The timer for the client's first byte; `None` if plain connections are not allowed.
         silence: Option<Pin<Box<Sleep>>>,
         audience: TlsListenerAudience,
@@ -58,33 +63,62 @@ enum TlsDetectionState<S> {
     Broken,
 }
 
-/// A stream that replays its already consumed first byte.
+/// A stream that replays the bytes that were already read from it.
 struct PeekedStream<S> {
-    first: Option<u8>,
+    peeked: Vec<u8>,
     stream: S,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
     /// Wraps a connection accepted from `audience`.
     pub fn new(stream: S, tls: &Tls, audience: TlsListenerAudience) -> Self {
-        let stream = PeekedStream { first: None, stream };
-        let way = match tls.server_config(audience) {
+        if audience == TlsListenerAudience::Clients {
+            let policy = ClientPortPolicy { mode: tls.http_port_mode(), ..ClientPortPolicy::default() };
+            return Self::at_client_port(stream, Vec::new(), tls, policy);
+        }
+        let stream = PeekedStream { peeked: Vec::new(), stream };
+        let phase = match tls.server_config(audience) {
             None => TlsDetectionState::Plain(stream),
-            Some(config) => {
-                let silence = tls.mode().takes_plain().then(|| Box::pin(sleep(FIRST_BYTE_TIMEOUT)));
-                TlsDetectionState::New { stream, config, silence, audience }
+            Some(config) => TlsDetectionState::New {
+                stream,
+                config,
+                resolver: None,
+                silence: silence_timer(tls.mode()),
+                audience,
+            },
+        };
+        Self { phase, recorder: None }
+    }
+
+    /// Wraps a client's connection, from which the caller has already read `peeked`.
+    #[doc(hidden)]
+    pub fn at_client_port(stream: S, peeked: Vec<u8>, tls: &Tls, policy: ClientPortPolicy) -> Self {
+        let (stream, audience) = (PeekedStream { peeked, stream }, TlsListenerAudience::Clients);
+        let phase = match policy.mode {
+            TlsMode::Off => TlsDetectionState::Plain(stream),
+            mode => {
+                let node = tls.server_config(audience);
+                let (config, resolver) =
+                    policy.connection_config(node.as_deref(), tls.visitor_certificates());
+                TlsDetectionState::New {
+                    stream,
+                    config,
+                    resolver: Some(resolver),
+                    silence: silence_timer(mode),
+                    audience,
+                }
             }
         };
-        Self { phase: way, recorder: None }
+        Self { phase, recorder: None }
     }
 
     /// Records in `refusals` why the handshake between the port `source` and `peer` fails, if it does.
     #[doc(hidden)]
     #[must_use]
     pub fn with_refusals(mut self, refusals: &RefusalLog, source: &'static str, peer: &dyn Display) -> Self {
-        if matches!(self.phase, TlsDetectionState::New { .. }) {
-            let (refusals, peer) = (refusals.clone(), peer.to_string());
-            self.recorder = Some(Box::new(HandshakeRecorder { refusals, source, peer }));
+        if let TlsDetectionState::New { resolver, .. } = &self.phase {
+            let (refusals, peer, resolver) = (refusals.clone(), peer.to_string(), resolver.clone());
+            self.recorder = Some(Box::new(HandshakeRecorder { refusals, source, peer, resolver }));
         }
         self
     }
@@ -124,11 +158,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
                 TlsDetectionState::Plain(_) | TlsDetectionState::Secure(_) => return Poll::Ready(Ok(())),
                 TlsDetectionState::Broken => return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
                 TlsDetectionState::New { stream, silence, audience, .. } => {
-                    let mut byte = [0];
-                    let mut into = ReadBuf::new(&mut byte);
-                    ready!(Pin::new(&mut stream.stream).poll_read(cx, &mut into))?;
-                    let first = into.filled().first().copied();
-                    stream.first = first;
+                    if stream.peeked.is_empty() {
+                        let mut byte = [0];
+                        let mut into = ReadBuf::new(&mut byte);
+                        ready!(Pin::new(&mut stream.stream).poll_read(cx, &mut into))?;
+                        stream.peeked.extend_from_slice(into.filled());
+                    }
+                    let first = stream.peeked.first().copied();
                     let is_plain = first != Some(HANDSHAKE);
                     let is_refused = is_plain && first.is_some() && silence.is_none();
                     if is_refused && let Some(recorder) = &self.recorder {
@@ -166,7 +202,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
                 }
                 TlsDetectionState::Handshaking(shaking) => {
                     let shaken = ready!(Pin::new(shaking).poll(cx));
-                    if let (Some(recorder), Err(error)) = (self.recorder.take(), &shaken) {
+                    if let (Some(recorder), Err(error)) = (&self.recorder, &shaken) {
                         recorder.record_error(error);
                     }
                     self.phase = TlsDetectionState::Broken;
@@ -194,6 +230,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
     }
 }
 
+fn silence_timer(mode: TlsMode) -> Option<Pin<Box<Sleep>>> {
+    mode.takes_plain().then(|| Box::pin(sleep(FIRST_BYTE_TIMEOUT)))
+}
+
 fn plaintext_rejected_error() -> io::Error {
     let why = "rejected a plain connection: this listener requires TLS";
     io::Error::new(io::ErrorKind::ConnectionRefused, why)
@@ -207,11 +247,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for MaybeTlsStream<S> {
     ) -> Poll<io::Result<()>> {
         ready!(self.poll_handshake_done(cx))?;
         match &mut self.phase {
-            TlsDetectionState::Secure(stream) => match ready!(Pin::new(stream).poll_read(cx, into)) {
-                // Treat a close without `close_notify` as a normal end of stream.
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
-                read => Poll::Ready(read),
-            },
+            TlsDetectionState::Secure(stream) => {
+                let room = into.remaining();
+                let read = ready!(Pin::new(stream).poll_read(cx, into));
+                if let Some(recorder) = self.recorder.take()
+                    && room > 0
+                    && into.remaining() == room
+                {
+                    recorder.record_mismatch();
+                }
+                match read {
+                    // Treat a close without `close_notify` as a normal end of stream.
+                    Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
+                    read => Poll::Ready(read),
+                }
+            }
             TlsDetectionState::Plain(stream) => Pin::new(stream).poll_read(cx, into),
             _ => unreachable!("a connection that is ready is one or the other"),
         }
@@ -281,10 +331,10 @@ impl<S: AsyncRead + Unpin> AsyncRead for PeekedStream<S> {
         cx: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if into.remaining() > 0
-            && let Some(first) = self.first.take()
-        {
-            into.put_slice(&[first]);
+        if !self.peeked.is_empty() {
+            let (next, rest) = self.peeked.split_at(self.peeked.len().min(into.remaining()));
+            into.put_slice(next);
+            self.peeked = rest.to_vec();
             return Poll::Ready(Ok(()));
         }
         Pin::new(&mut self.stream).poll_read(cx, into)

@@ -1,5 +1,7 @@
 //! Both ends of real handshakes, on streams in memory.
 
+mod visitors;
+
 use crate::server_stream::UNSENT_BYTES_MAX;
 use crate::{
     CertificateFiles, Error, MaybeTlsStream, Tls, TlsListenerAudience, TlsMode, TlsSettings,
