@@ -51,13 +51,14 @@ pub use store::{ConfigRevisionStore, SPACE};
 
 use balancer::BalancerState;
 use client_info::ClientInfo;
-use proxy_protocol::{ProxyHeaderParseResult, parse_proxy_header};
+use proxy_protocol::parse_proxy_header;
 use service_cli::{CliCommand, CommandHelpGroup};
 use service_host::{
-    Automation, ConnectHint, Connection, DataKind, Failure, Host, Listener, Parts, RequiredSpace, Right,
-    Service, Settings, Task, with_state,
+    Automation, ConnectHint, Connection, DataKind, Failure, Host, Listener, ListenerProtocol, Parts,
+    ProxyHeaderParseResult, ProxyHeaderParser, RequiredSpace, Right, Service, Settings, Task, with_state,
 };
 use service_http1::BufferedStream;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 #[doc(hidden)]
@@ -92,7 +93,7 @@ impl Service for BalancerService {
 
     fn description(&self) -> &'static str {
         "Balances requests and connections over the instances in the registry. `listen` is the HTTP port, or \
-         http=host:port,tcp1=host:port and so on up to tcp8 to forward TCP too."
+         http=host:port,https=host:port,tcp1=host:port and so on up to tcp8 to forward TCP too."
     }
 
     fn required_services(&self) -> &'static [&'static str] {
@@ -137,6 +138,8 @@ impl Service for BalancerService {
         let http = Listener::tcp("http", Right::Read, move |_, connection| {
             serve_http_connection(serving.clone(), connection)
         });
+        let http =
+            http.with_protocol(ListenerProtocol::Http2).with_proxy_protocol(proxy_header_parser(&balancer));
         let mut parts = Parts::new()
             .routes(routes::routes(&balancer).count_scans("balancer reads"))
             .task(Task::on_every_node("config", config))
@@ -146,15 +149,26 @@ impl Service for BalancerService {
             .task(Task::on_every_node("traffic", traffic).survive_pauses())
             .listener(http.serve_while_cut_off().for_the_public());
         for port in PORTS.into_iter().filter(|port| host.names_door(port)) {
-            let balancer = balancer.clone();
+            let (parser, balancer) = (proxy_header_parser(&balancer), balancer.clone());
             let listener = Listener::tcp(port, Right::Read, move |_, connection| {
                 let balancer = balancer.clone();
                 async move { tcp::proxy_connection(&balancer, port, connection).await }
             });
+            let listener = listener.with_protocol(ListenerProtocol::Forwarded).with_proxy_protocol(parser);
             parts = parts.listener(listener.for_the_public().serve_while_cut_off());
         }
         parts.page(page::console_page(&balancer)).ready_when(move || balancer.is_loaded())
     }
+}
+
+/// Parses the PROXY headers of the proxies that the configuration trusts.
+fn proxy_header_parser(balancer: &Arc<BalancerState>) -> ProxyHeaderParser {
+    let balancer = balancer.clone();
+    Arc::new(move |peer: SocketAddr, bytes: &[u8]| {
+        let is_trusted =
+            balancer.routing_table().trusts.iter().any(|range| range.contains(peer.ip().to_canonical()));
+        if is_trusted { parse_proxy_header(bytes) } else { ProxyHeaderParseResult::Absent }
+    })
 }
 
 /// Detects a connection's HTTP version and serves it.
@@ -163,7 +177,8 @@ async fn serve_http_connection(balancer: Arc<BalancerState>, connection: Connect
     let mut caller =
         ClientInfo::new(connection.peer(), connection.local()?, &balancer.routing_table().trusts);
     let mut client = BufferedStream::new(connection);
-    let mut is_announced = !caller.is_trusted;
+    // The host reads a PROXY header that precedes TLS. A proxy may send it inside TLS instead.
+    let mut is_announced = client.stream.has_proxy_header() || !caller.is_trusted;
     loop {
         let arrived = client.arrived();
         if !is_announced {
@@ -185,6 +200,8 @@ async fn serve_http_connection(balancer: Arc<BalancerState>, connection: Connect
         }
         if is_announced && !arrived.is_empty() {
             caller.is_secure = client.stream.is_secure();
+            // A proxy that passes TLS through cannot remove a client's forged headers.
+            caller.is_trusted |= client.stream.has_proxy_header() && !caller.is_secure;
             let is_http2 = arrived.starts_with(PREFACE);
             if is_http2 || !PREFACE.starts_with(arrived) {
                 let (mut connection, arrived) = client.into_parts();

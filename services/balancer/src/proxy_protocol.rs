@@ -2,6 +2,7 @@
 //! (<https://www.haproxy.org/download/3.0/doc/proxy-protocol.txt>).
 
 use crate::config::ProxyProtocol;
+use service_host::ProxyHeaderParseResult;
 use std::net::{IpAddr, SocketAddr};
 
 /// The signature that starts a version 2 header.
@@ -33,19 +34,6 @@ pub(crate) fn encode_proxy_header(version: ProxyProtocol, peer: SocketAddr, loca
             encode_v2_header(TCP6, &[to_ipv6(from).octets(), to_ipv6(to).octets()].concat(), ports)
         }
     }
-}
-
-/// The result of parsing a PROXY header.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ProxyHeaderParseResult {
-    /// There is no header.
-    Absent,
-    /// More bytes are needed.
-    Incomplete,
-    /// The original client, if any, and the header's length in bytes.
-    Complete(Option<SocketAddr>, usize),
-    /// The header is malformed.
-    Malformed,
 }
 
 /// Parses the PROXY header at the start of `bytes`.

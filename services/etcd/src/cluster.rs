@@ -155,5 +155,6 @@ fn url_key(endpoint: &EtcdEndpoint, node: NodeId) -> String {
 }
 
 fn to_url(endpoint: &EtcdEndpoint, address: &str) -> String {
-    format!("{}://{address}", if endpoint.host.is_secure() { "https" } else { "http" })
+    let listen = endpoint.host.door_address(endpoint.port.listener).unwrap_or_default();
+    format!("{}://{address}", if endpoint.host.requires_tls_at(listen) { "https" } else { "http" })
 }

@@ -13,7 +13,7 @@ use axum::http::HeaderMap;
 use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
-use service_host::{Host, MemoryClass, Reservation, Right};
+use service_host::{Host, HttpPeer, MemoryClass, Reservation, Right};
 use service_objects::{ObjectPath, Objects};
 use std::sync::{Arc, OnceLock};
 
@@ -72,7 +72,8 @@ impl S3Request {
 
     /// The URL of the request without its query, as the client sees it.
     pub(crate) fn url(&self) -> Result<String, S3Error> {
-        let scheme = if self.host.is_secure() { "https" } else { "http" };
+        let local = self.head.extensions.get::<HttpPeer>().map(|peer| peer.local.to_string());
+        let scheme = if self.host.requires_tls_at(&local.unwrap_or_default()) { "https" } else { "http" };
         Ok(format!("{scheme}://{}{}", self.header("host")?.unwrap_or_default(), self.head.uri.path()))
     }
 

@@ -64,8 +64,8 @@ use proxy::Proxy;
 use serve::{ConnectionPeer, SiteSource, WebConnection};
 use service_cli::CliCommand;
 use service_host::{
-    Automation, Command, ConnectHint, Connection, CustomSetting, Failure, Host, Listener, OperationMetrics,
-    Parts, Right, Service, Settings, Task, with_state,
+    Automation, Command, ConnectHint, Connection, CustomSetting, Failure, Host, Listener, ListenerProtocol,
+    OperationMetrics, Parts, Right, Service, Settings, Task, with_state,
 };
 use sites::SiteCache;
 use std::io;
@@ -152,7 +152,7 @@ impl Service for WebService {
             .task(Task::on_every_node("follow", follow))
             .task(Task::on_every_node("sites", keep))
             .task(Task::on_one_node("garbage", garbage::run_gc_loop).for_automation(SITE_CLEANUP))
-            .listener(listener.for_the_public().serve_while_cut_off())
+            .listener(listener.with_protocol(ListenerProtocol::Http1).for_the_public().serve_while_cut_off())
             .ready_when(move || loading.is_loaded())
             .page(page::console_page(&sites))
     }

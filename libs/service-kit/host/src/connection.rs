@@ -51,6 +51,7 @@ pub struct Connection {
     /// Covers a long line, until the next one is asked for.
     line_memory: Reservation,
     peer: SocketAddr,
+    pub(crate) has_proxy_header: bool,
     pass: ConnectionAuth,
     line_bytes_max: usize,
     line_timeout: Duration,
@@ -92,6 +93,7 @@ impl Connection {
             line_bytes_max,
             line_timeout,
             is_new: true,
+            has_proxy_header: false,
             refusals: None,
             disconnect_check: None,
         }
@@ -151,6 +153,12 @@ impl Connection {
     /// The remote address.
     pub fn peer(&self) -> SocketAddr {
         self.peer
+    }
+
+    /// Whether [`peer`](Self::peer) comes from a trusted proxy's PROXY header.
+    #[doc(hidden)]
+    pub fn has_proxy_header(&self) -> bool {
+        self.has_proxy_header
     }
 
     /// The local address.

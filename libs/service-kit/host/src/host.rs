@@ -20,7 +20,7 @@ use crate::metrics::{NodeMetrics, OperationMetrics};
 use crate::page_request::ConsolePageRequest;
 use crate::pause::{PauseDetector, PausedError};
 use crate::playground::Playground;
-use crate::settings::{CustomSetting, ListenerSettings, Settings};
+use crate::settings::{CustomSetting, ListenerSettings, ListenerTlsMode, Settings};
 use crate::sockets::{DatagramSocket, Sockets};
 use access::Caller;
 use bytes::Bytes;
@@ -86,6 +86,10 @@ pub(crate) struct SharedNodeState {
     /// Values shared between services, by type.
     shared: Mutex<HashMap<TypeId, Arc<dyn Any + Send + Sync>>>,
 }
+
+/// The ports of a node's services that have their own TLS mode.
+#[derive(Default)]
+struct PortTlsModes(Mutex<Vec<(u16, ListenerTlsMode)>>);
 
 /// The state of one service.
 struct ServiceState {
@@ -245,6 +249,21 @@ impl Host {
         !self.tls().mode().takes_plain()
     }
 
+    /// Whether the port of `listen`, a `host:port`, requires TLS: by its own mode on this node, or else by the node's.
+    pub fn requires_tls_at(&self, listen: &str) -> bool {
+        let (modes, port) =
+            (self.shared::<PortTlsModes>(), proto::split_address(listen).map(|(_, port)| port));
+        let own = modes.0.lock().iter().find(|(of, _)| Some(*of) == port).copied();
+        own.map_or_else(|| self.is_secure(), |(_, mode)| mode == ListenerTlsMode::Terminate)
+    }
+
+    /// Makes the TLS modes of this service's ports visible to all services.
+    pub(crate) fn publish_port_modes(&self) {
+        if let Some(settings) = self.listener_settings() {
+            self.shared::<PortTlsModes>().0.lock().extend(settings.port_modes());
+        }
+    }
+
     /// The HTTP client for other nodes, with this node's credentials.
     pub fn http(&self) -> &client::Http {
         &self.node.context.http
@@ -278,7 +297,11 @@ impl Host {
     pub fn endpoint(&self, service: Option<&str>, listen: &str, node_address: &str) -> Option<Endpoint> {
         let is_public = self.node.context.access.public.iter().any(|name| Some(name.as_str()) == service);
         let needs_token = self.authenticator().mode() == access::TokenMode::Required && !is_public;
-        Some(Endpoint { uses_tls: self.is_secure(), needs_token, ..Endpoint::new(listen, node_address)? })
+        Some(Endpoint {
+            uses_tls: self.requires_tls_at(listen),
+            needs_token,
+            ..Endpoint::new(listen, node_address)?
+        })
     }
 
     /// The last lines of the process's log.

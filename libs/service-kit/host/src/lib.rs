@@ -62,6 +62,7 @@ mod consumer_offsets;
 mod cut_off;
 mod data_kind;
 mod data_routes;
+mod datagram;
 mod delegated_write;
 mod descriptors;
 mod environment;
@@ -71,6 +72,7 @@ mod host;
 pub mod html;
 mod http;
 mod http_client;
+mod lingering_close;
 mod listener;
 mod log_tail;
 mod lost_shards;
@@ -81,6 +83,7 @@ mod page_request;
 mod paged_listing;
 mod pause;
 mod playground;
+mod port_acceptor;
 mod port_refusals;
 mod private_topics;
 mod rejection;
@@ -133,6 +136,7 @@ pub use connect_hint::{ConnectHint, Endpoint};
 pub use connection::Connection;
 pub use consumer_offsets::{ConsumerOffsets, PartitionEndSource};
 pub use data_kind::{DamagedKey, DataFinding, DataKind, DataSpace};
+pub use datagram::Datagram;
 pub use descriptors::{ConnectionKind, descriptor_reserve};
 pub use environment::{HostEnvironment, LostValueSource};
 pub use error::{Failure, PageNotFound, root_cause};
@@ -147,7 +151,7 @@ pub use http_routes::{
     ReservedBody, ResponseBodyDoc, ResponseDoc, ResponseHeaderDoc, RouteDoc, SIGN_IN, ServiceRoute,
     decode_text_body, into_router, relative_url, with_relative_urls,
 };
-pub use listener::{Datagram, Listener};
+pub use listener::Listener;
 pub use log_tail::{LogLine, LogTail, UnrecordedLogLines};
 pub use lost_shards::{CentralKey, LostShards, ValueRewrite};
 pub use maud::Markup;
@@ -158,6 +162,9 @@ pub use page_request::ConsolePageRequest;
 pub use paged_listing::{JsonListing, PageStream, scan_pages, summarize_pages};
 pub use pause::{PausedError, WallClock};
 pub use playground::{Action, NodeState, Playground, PlaygroundNode};
+pub use port_acceptor::{AcmeResponder, ListenerProtocol};
+#[doc(hidden)]
+pub use port_acceptor::{ProxyHeaderParseResult, ProxyHeaderParser};
 #[doc(hidden)]
 pub use port_refusals::OversizedMessageRecorder;
 pub use private_topics::{CHAT_TOPIC_PREFIX, PEER_TOPIC_PREFIX, is_private_topic};
@@ -185,6 +192,7 @@ pub use stored_data::{DataReport, KindFinding, StoredData};
 pub use task::{Task, with_state};
 #[doc(hidden)]
 pub use tls::record_server_certificate_error;
+pub use tls::{VisitorCertificate, VisitorCertificates};
 pub use websocket_close::{close_for_cut_off, close_for_shutdown, close_websocket};
 
 #[doc(hidden)]

@@ -1,9 +1,12 @@
 //! Listeners: TCP and UDP ports for a service's own protocol, with limits on concurrency and message size.
 
 use crate::auth::{ConnectionAuth, ListenerAccessPolicy};
-use crate::connection::{self, Connection};
+use crate::connection::Connection;
+use crate::datagram::Datagram;
 use crate::error::{Failure, PanicError};
 use crate::host::Host;
+use crate::lingering_close::close_gracefully;
+use crate::port_acceptor::{ListenerProtocol, PortAcceptor, ProxyHeaderParser};
 use crate::port_refusals::{PortLimit, PortRefusals};
 use crate::settings::ListenerSettings;
 use crate::sockets::{DatagramSocket, StreamListener, StreamSocket};
@@ -21,8 +24,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tls::{ClientAuthority, MaybeTlsStream, TlsListenerAudience};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tls::ClientAuthority;
+use tokio::io::AsyncWriteExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -32,11 +35,6 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The grace period for connections at shutdown.
 const STOP_TIME: Duration = Duration::from_millis(500);
-
-/// The time and byte limits for draining a closed connection. An earlier close would reset it, and the peer would lose the
-/// last response.
-const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
-const LINGER_BYTES_MAX: usize = 1 << 20;
 
 /// The largest datagram, in bytes.
 const DATAGRAM_BYTES_MAX: usize = u16::MAX as usize;
@@ -52,6 +50,8 @@ pub struct Listener {
     admits_add_only: bool,
     auth_method: AuthMethod,
     protocol: ProtocolHandler,
+    pub(crate) wire_protocol: ListenerProtocol,
+    proxy_parser: Option<ProxyHeaderParser>,
     dispatch: DatagramDispatch,
     /// Whether the port and its connections close while the node is cut off; never for UDP.
     closes_when_cut_off: bool,
@@ -91,36 +91,6 @@ enum ProtocolHandler {
     Udp(Arc<Serve<Datagram>>),
 }
 
-/// A datagram received by a UDP listener.
-#[derive(Clone, Debug)]
-pub struct Datagram {
-    /// The payload.
-    pub bytes: Bytes,
-    /// The source address, which can be spoofed.
-    pub peer: SocketAddr,
-    /// Who sent it.
-    pub caller: Caller,
-    socket: Arc<dyn DatagramSocket>,
-}
-
-impl Datagram {
-    /// Sends `bytes` to the source address.
-    ///
-    /// # Errors
-    /// The operating system's I/O error.
-    pub async fn reply(&self, bytes: &[u8]) -> io::Result<()> {
-        self.socket.send(bytes, self.peer).await
-    }
-
-    /// The listener's address, which may be a wildcard address.
-    ///
-    /// # Errors
-    /// The operating system's I/O error.
-    pub fn local_address(&self) -> io::Result<SocketAddr> {
-        self.socket.local_address()
-    }
-}
-
 /// An open port.
 pub(crate) enum BoundSocket {
     Tcp(Box<dyn StreamListener>),
@@ -153,6 +123,8 @@ impl Listener {
             admits_add_only: false,
             auth_method: AuthMethod::FirstLine,
             protocol,
+            wire_protocol: ListenerProtocol::Custom,
+            proxy_parser: None,
             closes_when_cut_off: true,
             dispatch: DatagramDispatch::Concurrent,
             http_routes: Vec::new(),
@@ -170,6 +142,20 @@ impl Listener {
     /// The same for HTTP, where a token belongs to a request and not to the connection.
     pub(crate) fn with_request_auth(self, http_routes: Vec<ListenerRouteDoc>) -> Self {
         Self { auth_method: AuthMethod::EachRequest, http_routes, ..self }
+            .with_protocol(ListenerProtocol::Http1)
+    }
+
+    /// Declares what a TCP listener speaks. An HTTP listener called `http` also serves the address that the settings call `https`.
+    #[must_use]
+    pub fn with_protocol(self, wire_protocol: ListenerProtocol) -> Self {
+        Self { wire_protocol, ..self }
+    }
+
+    /// Accepts a PROXY header ahead of TLS or HTTP.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_proxy_protocol(self, parser: ProxyHeaderParser) -> Self {
+        Self { proxy_parser: Some(parser), ..self }
     }
 
     /// Passes the connections of an HTTP listener that speak HTTP/2 to `serve`, which must
@@ -224,6 +210,8 @@ impl Listener {
             admits_add_only: false,
             auth_method: AuthMethod::Never,
             protocol,
+            wire_protocol: ListenerProtocol::Custom,
+            proxy_parser: None,
             closes_when_cut_off: false,
             dispatch: DatagramDispatch::Concurrent,
             http_routes: Vec::new(),
@@ -272,7 +260,11 @@ impl Listener {
     /// Opens the port at `address`.
     pub(crate) async fn open_socket(&self, host: &Host, address: &str) -> io::Result<BoundSocket> {
         let opened = match self.protocol {
-            ProtocolHandler::Tcp(_) => host.sockets().listen_tcp(address).await.map(BoundSocket::Tcp),
+            ProtocolHandler::Tcp(_) => {
+                let mode = host.listener_settings().and_then(|settings| settings.tls_mode(self.name));
+                self.wire_protocol.check_tls_mode(mode)?;
+                host.sockets().listen_tcp(address).await.map(BoundSocket::Tcp)
+            }
             ProtocolHandler::Udp(_) => host.sockets().bind_udp(address).await.map(BoundSocket::Udp),
         };
         opened.map_err(|error| io::Error::new(error.kind(), format!("cannot listen on {address}: {error}")))
@@ -298,6 +290,14 @@ impl Listener {
             closes_when_cut_off: self.closes_when_cut_off,
             lines: host.memory().account("listener lines", MemoryClass::Write),
             slots: places,
+            acceptor: Arc::new(PortAcceptor {
+                host: host.clone(),
+                mode: settings.tls_mode(self.name),
+                protocol: self.wire_protocol,
+                is_for_visitors: self.wire_protocol.is_http() && self.auth_method == AuthMethod::Never,
+                proxy_parser: self.proxy_parser.clone(),
+                acme_responder: host.shared(),
+            }),
             refusals: PortRefusals { log: host.refusals().clone(), service: host.name() },
         };
         let address = socket.address()?;
@@ -340,6 +340,7 @@ struct ListenerContext {
     /// Long lines that have not ended.
     lines: MemoryAccount,
     slots: Arc<Semaphore>,
+    acceptor: Arc<PortAcceptor>,
     refusals: PortRefusals,
 }
 
@@ -469,23 +470,23 @@ impl ListenerContext {
         let _open = self.part.track_connection();
         let (back, returned) = oneshot::channel();
         let pass = ConnectionAuth::new(self.access_policy.clone());
-        let visitor = (peer, pass.clone());
         // HTTP and proxies. The clients of the other protocols may send a whole pipeline before they read.
         if matches!(self.auth_method, AuthMethod::EachRequest | AuthMethod::Never) {
             stream.limit_unsent_bytes();
         }
-        let stream = MaybeTlsStream::new(stream, self.host.tls(), TlsListenerAudience::Clients)
-            .with_refusals(self.host.refusals(), self.host.name(), &peer);
         let holder = BudgetHolder::default();
-        let connection = Connection::new(
-            stream,
-            visitor,
-            (&holder, &self.lines),
-            &self.settings,
-            self.host.stopping(),
-            back,
-        );
         let serving = catch_panic(async {
+            let limit = Duration::from_millis(self.settings.message_timeout_ms);
+            let accepted = tokio::select! {
+                biased;
+                accepted = Box::pin(timeout(limit, self.acceptor.accept(stream, peer))) => accepted??,
+                () = self.host.stopping() => None,
+            };
+            let Some((stream, client)) = accepted else { return Ok(()) };
+            let (visitor, memory) = ((client.unwrap_or(peer), pass.clone()), (&holder, &self.lines));
+            let mut connection =
+                Connection::new(stream, visitor, memory, &self.settings, self.host.stopping(), back);
+            connection.has_proxy_header = client.is_some();
             let mut connection = self.authenticate_connection(connection, &pass).await?;
             connection.refusals = Some(self.refusals.clone());
             serve(self.host.clone(), connection).await
@@ -528,6 +529,9 @@ impl ListenerContext {
         let line = connection.read_auth_line().await?;
         if let Err(refused) = pass.authenticate_line(line.as_deref()) {
             self.part.count_rejection();
+            if line.is_some() {
+                self.refusals.record_token_line(connection.peer());
+            }
             self.host.operation_metrics("auth").record(true, None);
             connection.write_all(format!("{refused}\n").as_bytes()).await?;
             return Err(refused.into());
@@ -565,26 +569,5 @@ impl ListenerContext {
             Ok(Err(failure)) => tracing::debug!(%node, service, "client disconnected: {failure}"),
             Err(panic) => tracing::error!(%node, service, "connection handler failed: {panic}"),
         }
-    }
-}
-
-/// Closes a connection so that its peer can read everything written.
-async fn close_gracefully(mut stream: connection::Socket) {
-    let parting = async {
-        stream.shutdown().await?;
-        let mut scratch = [0; 1 << 10];
-        let mut read = 0;
-        while read < LINGER_BYTES_MAX {
-            match stream.read(&mut scratch).await? {
-                0 => break,
-                bytes => read += bytes,
-            }
-        }
-        io::Result::Ok(())
-    };
-    match timeout(LINGER_TIMEOUT, parting).await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::debug!(%error, "peer closed first"),
-        Err(_) => tracing::debug!("peer keeps sending; closing the connection"),
     }
 }

@@ -32,6 +32,14 @@ impl OversizedMessageRecorder {
 }
 
 impl PortRefusals {
+    /// Records a refused first line. Senders of metrics do not read the answer that says so.
+    pub(crate) fn record_token_line(&self, peer: SocketAddr) {
+        let reason = "a client's first line has no token for this service";
+        let remedy = "give it such a token, or list the service in access.public";
+        self.log
+            .record(Refusal { kind: RefusalKind::Connection, source: self.service, reason, remedy }, &peer);
+    }
+
     pub(crate) fn record(&self, limit: PortLimit, peer: SocketAddr) {
         let (kind, reason, action, setting, value) = match limit {
             PortLimit::Connections(most) => (

@@ -15,7 +15,7 @@ use crate::route_table::RouteList;
 use crate::routes::{Routes, disabled_service_routes, rejecting_route};
 use crate::service::{LoadedCheck, Parts, Service};
 use crate::service_permissions::ServicePermissions;
-use crate::settings::{ListenerSettings, Settings};
+use crate::settings::{HTTPS_LISTENER, ListenerSettings, Settings};
 use crate::status::{PartKind, PartStatus, PartStatusTracker, format_metrics};
 use crate::stored_data::StoredData;
 use crate::supervisor::supervise;
@@ -279,7 +279,17 @@ impl Services {
 }
 
 impl MountedService {
-    fn new(host: Host, service_listeners: Vec<Listener>, tasks: Vec<Task>) -> Self {
+    fn new(host: Host, mut service_listeners: Vec<Listener>, tasks: Vec<Task>) -> Self {
+        if host.names_door(HTTPS_LISTENER)
+            && service_listeners.iter().all(|it| it.name != HTTPS_LISTENER)
+            && let Some(http) =
+                service_listeners.iter().find(|it| it.name == "http" && it.wire_protocol.is_http())
+        {
+            let mut https = http.clone();
+            https.name = HTTPS_LISTENER;
+            service_listeners.push(https);
+        }
+        host.publish_port_modes();
         let named = host
             .listener_settings()
             .into_iter()

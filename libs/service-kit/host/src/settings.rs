@@ -9,6 +9,45 @@ use std::str::FromStr;
 /// The longest timeout of a port: a day, in ms.
 const TIMEOUT_MS_MAX: u64 = 24 * 3_600_000;
 
+/// The second port of an HTTP listener called `http`. It opens only if the settings name it.
+pub(crate) const HTTPS_LISTENER: &str = "https";
+
+/// What a port does about TLS, if it does not follow the node's mode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ListenerTlsMode {
+    /// Requires TLS, and decrypts it.
+    Terminate,
+    /// Leaves TLS to the client and the upstream.
+    Passthrough,
+    /// Sends HTTP clients to HTTPS.
+    Redirect,
+    /// Serves without TLS.
+    Plaintext,
+}
+
+/// One part of [`ListenerSettings::listen`]: `[name=]host:port[/mode]`.
+struct ListenAddress<'a> {
+    name: Option<&'a str>,
+    address: &'a str,
+    mode: Option<ListenerTlsMode>,
+}
+
+impl<'a> ListenAddress<'a> {
+    /// An unknown mode stays in the address, which is then invalid.
+    fn parse(text: &'a str) -> Self {
+        let (name, rest) =
+            text.split_once('=').map_or((None, text), |(name, rest)| (Some(name.trim()), rest));
+        let (address, mode) = match rest.rsplit_once('/') {
+            Some((address, "terminate")) => (address, Some(ListenerTlsMode::Terminate)),
+            Some((address, "passthrough")) => (address, Some(ListenerTlsMode::Passthrough)),
+            Some((address, "redirect")) => (address, Some(ListenerTlsMode::Redirect)),
+            Some((address, "plaintext")) => (address, Some(ListenerTlsMode::Plaintext)),
+            _ => (rest, (name == Some(HTTPS_LISTENER)).then_some(ListenerTlsMode::Terminate)),
+        };
+        Self { name, address: address.trim(), mode }
+    }
+}
+
 /// How a node runs a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
@@ -24,7 +63,8 @@ proto::settings! {
     #[serde(deny_unknown_fields)]
     pub struct ListenerSettings {
         /// Address to listen on, as host:port. A service with several ports also takes name=host:port for each, with commas
-        /// between them; ports that are not named stay closed.
+        /// between them; ports that are not named stay closed. An address follows tls.mode unless it ends in /terminate,
+        /// /passthrough, /redirect or /plaintext.
         pub listen: String = String::new(),
         /// Most connections, or datagrams in progress, per port. More are refused. Unless it is set, it follows the
         /// node's memory limit and open files.
@@ -108,17 +148,39 @@ impl Settings {
 impl ListenerSettings {
     /// The address of the listener `door`; `None` if it stays closed.
     pub fn address(&self, listener_name: &str) -> Option<&str> {
-        let find = |name: Option<&str>| self.addresses().find(|(of, _)| *of == name);
-        find(Some(listener_name)).or_else(|| find(None)).map(|(_, address)| address)
+        Some(self.find_entry(listener_name)?.address)
     }
 
     /// The addresses in order, each with its listener's name if it has one.
     pub fn addresses(&self) -> impl Iterator<Item = (Option<&str>, &str)> {
-        let parts = self.listen.split(',').map(str::trim).filter(|part| !part.is_empty());
-        parts.map(|part| match part.split_once('=') {
-            Some((listener_name, address)) => (Some(listener_name.trim()), address.trim()),
-            None => (None, part),
-        })
+        self.entries().map(|entry| (entry.name, entry.address))
+    }
+
+    /// The addresses at which the service reads plaintext whatever the node's TLS mode is.
+    #[doc(hidden)]
+    pub fn plaintext_addresses(&self) -> impl Iterator<Item = &str> {
+        self.entries()
+            .filter(|entry| entry.mode == Some(ListenerTlsMode::Plaintext))
+            .map(|entry| entry.address)
+    }
+
+    /// A listener's own TLS mode; `None` if it follows the node's.
+    pub(crate) fn tls_mode(&self, listener_name: &str) -> Option<ListenerTlsMode> {
+        self.find_entry(listener_name)?.mode
+    }
+
+    /// The ports that have their own TLS mode.
+    pub(crate) fn port_modes(&self) -> impl Iterator<Item = (u16, ListenerTlsMode)> {
+        self.entries().filter_map(|entry| Some((proto::split_address(entry.address)?.1, entry.mode?)))
+    }
+
+    fn find_entry(&self, listener_name: &str) -> Option<ListenAddress<'_>> {
+        let find = |name: Option<&str>| self.entries().find(|entry| entry.name == name);
+        find(Some(listener_name)).or_else(|| find(None))
+    }
+
+    fn entries(&self) -> impl Iterator<Item = ListenAddress<'_>> {
+        self.listen.split(',').map(str::trim).filter(|part| !part.is_empty()).map(ListenAddress::parse)
     }
 
     /// Checks the values alone.
@@ -129,7 +191,16 @@ impl ListenerSettings {
         if self.addresses().next().is_none() {
             return Err("listen must name an address, as 127.0.0.1:7301".into());
         }
-        for (_, address) in self.addresses() {
+        for ListenAddress { name, address, mode } in self.entries() {
+            if name == Some(HTTPS_LISTENER) && mode != Some(ListenerTlsMode::Terminate) {
+                return Err("listen cannot give https another mode than /terminate".into());
+            }
+            if address.contains('/') {
+                return Err(format!(
+                    "listen must be host:port, which /terminate, /passthrough, /redirect or /plaintext may follow, \
+                     not \"{address}\""
+                ));
+            }
             match proto::split_address(address) {
                 Some((_, 1..)) => {}
                 Some(_) => return Err(format!("listen needs a fixed port, not {address}")),
@@ -166,6 +237,8 @@ mod tests {
         good.validate().expect("good settings");
         for (field, bad) in [
             ("listen ", listening("")),
+            ("listen ", listening("a:1/tls")),
+            ("listen ", listening("https=a:1/redirect")),
             ("listen ", listening("127.0.0.1")),
             ("listen ", listening("a:1,dns=b:0")),
             ("connections_max ", ListenerSettings { connections_max: 0, ..good.clone() }),
