@@ -17,6 +17,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::{Instant, timeout};
+use upstream::{EjectionState, enable_keepalive, set_silence_timeout};
 
 /// The most idle connections per backend, and their idle timeout.
 const IDLE_MAX: usize = 256;
@@ -31,12 +32,11 @@ const FRESH_IDLE_TIME: Duration = Duration::from_secs(1);
 /// would limit the throughput of distant backends.
 const RECEIVE_BUFFER_BYTES_MAX: usize = 4 << 20;
 
-/// Consecutive failures after which a backend is ejected for a while.
-const FAILURES_MAX: u32 = 5;
+/// A request fails once its backend's machine has acknowledged nothing for this much longer than `connect_ms`.
+const SILENCE_GRACE: Duration = Duration::from_secs(2);
 
-/// The ejection time, which grows with each ejection up to the maximum.
-const EJECTION_TIME: Duration = Duration::from_secs(5);
-const EJECTION_TIME_MAX: Duration = Duration::from_secs(60);
+/// Beyond this many requests in flight, new connections send no keepalive probes: a burst of thousands would be partly dropped.
+const KEEPALIVE_REQUESTS_MAX: u32 = 256;
 
 /// An upstream server. Its state survives configuration changes.
 #[derive(Debug)]
@@ -57,12 +57,7 @@ pub(crate) struct Backend {
     check_failure: Mutex<Option<(BackendFailureKind, String)>>,
     /// How a request or connection last failed.
     last_failure: Mutex<Option<BackendFailureKind>>,
-    failures_in_a_row: AtomicU32,
-    /// Ejections since its last success.
-    is_ejected: AtomicU32,
-    /// The end of its ejection, in ms since `began`.
-    ejected_until: AtomicU64,
-    began: Instant,
+    ejection: EjectionState,
     pub(crate) requests: AtomicU64,
     pub(crate) failures: AtomicU64,
 }
@@ -72,12 +67,28 @@ pub(crate) struct Backend {
 pub(crate) struct Http1Connection {
     pub(crate) reader: BufferedStream<OwnedReadHalf>,
     pub(crate) writer: OwnedWriteHalf,
+    /// Whether [`Backend::detect_silence`] is in effect.
+    detects_silence: bool,
 }
 
 impl Http1Connection {
     pub(crate) fn new(stream: TcpStream) -> Self {
         let (reader, writer) = stream.into_split();
-        Self { reader: BufferedStream::new(reader), writer }
+        Self { reader: BufferedStream::new(reader), writer, detects_silence: false }
+    }
+
+    /// Turns [`Backend::detect_silence`] on or off, without a system call if nothing changes.
+    pub(crate) fn set_silence_detection(
+        &mut self,
+        is_on: bool,
+        backend: &Backend,
+        pool: &Pool,
+    ) -> io::Result<()> {
+        match (std::mem::replace(&mut self.detects_silence, is_on), is_on) {
+            (false, true) => backend.detect_silence(self.writer.as_ref(), pool),
+            (true, false) => set_silence_timeout(self.writer.as_ref(), None),
+            _ => Ok(()),
+        }
     }
 }
 
@@ -103,10 +114,7 @@ impl Backend {
             last_failure: Mutex::default(),
             in_flight: AtomicU32::new(0),
             is_healthy: AtomicBool::new(true),
-            failures_in_a_row: AtomicU32::new(0),
-            is_ejected: AtomicU32::new(0),
-            ejected_until: AtomicU64::new(0),
-            began: Instant::now(),
+            ejection: EjectionState::default(),
             requests: AtomicU64::new(0),
             failures: AtomicU64::new(0),
         }
@@ -152,22 +160,11 @@ impl Backend {
 
     /// Whether it is ejected because of failures.
     pub(crate) fn is_ejected(&self) -> bool {
-        match self.ejected_until.load(Relaxed) {
-            0 => false,
-            until => until > self.elapsed_ms(),
-        }
-    }
-
-    fn elapsed_ms(&self) -> u64 {
-        u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
+        self.ejection.is_ejected()
     }
 
     pub(crate) fn record_success(&self) {
-        // Avoids writes in the common case.
-        if self.failures_in_a_row.load(Relaxed) != 0 {
-            self.failures_in_a_row.store(0, Relaxed);
-            self.is_ejected.store(0, Relaxed);
-        }
+        self.ejection.record_success();
     }
 
     /// Counts a failure, and ejects the backend after too many if `may_rest` allows it. After an ejection, one failure
@@ -175,14 +172,17 @@ impl Backend {
     pub(crate) fn record_failure(&self, symptom: BackendFailureKind, may_rest: impl FnOnce() -> bool) {
         *lock_mutex(&self.last_failure) = Some(symptom);
         self.failures.fetch_add(1, Relaxed);
-        if self.failures_in_a_row.fetch_add(1, Relaxed) + 1 < FAILURES_MAX || self.is_ejected() || !may_rest()
-        {
-            return;
+        if let Some(rest) = self.ejection.record_failure(may_rest) {
+            tracing::warn!(backend = self.address, "backend keeps failing: ejected for {rest:?}");
         }
-        let rest = (EJECTION_TIME * (self.is_ejected.fetch_add(1, Relaxed) + 1)).min(EJECTION_TIME_MAX);
-        self.ejected_until
-            .store(self.elapsed_ms() + u64::try_from(rest.as_millis()).unwrap_or(u64::MAX), Relaxed);
-        tracing::warn!(backend = self.address, "backend keeps failing: ejected for {rest:?}");
+    }
+
+    /// Makes `stream` fail soon after the backend's machine falls silent, whether it carries a request or is idle.
+    pub(crate) fn detect_silence(&self, stream: &TcpStream, pool: &Pool) -> io::Result<()> {
+        if self.in_flight() <= KEEPALIVE_REQUESTS_MAX {
+            enable_keepalive(stream)?;
+        }
+        set_silence_timeout(stream, Some(Duration::from_millis(pool.connect_ms) + SILENCE_GRACE))
     }
 
     pub(crate) fn http2_pool(&self) -> MutexGuard<'_, Http2ConnectionPool> {
@@ -300,29 +300,32 @@ mod tests {
         }
     }
 
-    /// A failing backend is ejected for longer each time, unless it is the last one; a success resets the count.
-    #[tokio::test(start_paused = true)]
-    async fn failing_backend_is_ejected() {
-        let backend = Backend::new("10.0.0.7:80".into());
-        let fail = |times: u32| {
-            (0..times).for_each(|_| backend.record_failure(BackendFailureKind::Refused, || true))
-        };
-        fail(FAILURES_MAX - 1);
-        backend.record_success();
-        fail(FAILURES_MAX - 1);
-        assert!(!backend.is_ejected());
-        fail(1);
-        assert!(backend.is_ejected());
-        advance(EJECTION_TIME).await;
-        assert!(!backend.is_ejected());
-        fail(1);
-        advance(EJECTION_TIME).await;
-        assert!(backend.is_ejected());
-        advance(EJECTION_TIME).await;
-        assert!(!backend.is_ejected());
-        backend.record_success();
-        fail(FAILURES_MAX - 1);
-        backend.record_failure(BackendFailureKind::Refused, || false);
-        assert!(!backend.is_ejected());
+    /// A connection to a machine that drops every packet fails, with or without unacknowledged data. One to a server that is
+    /// only slow stays.
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn connections_to_a_silent_machine_fail() {
+        use tokio::io::AsyncReadExt;
+        const DROP_ALL: socket2::SockFilter = socket2::SockFilter::new(0x06, 0, 0, 0);
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let backend = Backend::new(listener.local_addr().unwrap().to_string());
+        let mut pairs = Vec::new();
+        for (is_silent, request) in [(false, "GET"), (true, "GET"), (true, "")] {
+            let mut connection = Http1Connection::new(TcpStream::connect(&backend.address).await.unwrap());
+            let accepted = listener.accept().await.unwrap().0;
+            if is_silent {
+                SockRef::from(&accepted).attach_filter(&[DROP_ALL]).unwrap();
+            }
+            connection.set_silence_detection(true, &backend, &Pool::default()).unwrap();
+            connection.writer.write_all(request.as_bytes()).await.unwrap();
+            pairs.push((connection, accepted));
+        }
+        for (connection, _) in &mut pairs[1..] {
+            let read = timeout(Duration::from_secs(30), connection.reader.stream.read_u8()).await.unwrap();
+            assert_eq!(read.unwrap_err().kind(), io::ErrorKind::TimedOut);
+        }
+        let (connection, accepted) = &mut pairs[0];
+        accepted.write_u8(7).await.unwrap();
+        assert_eq!(connection.reader.stream.read_u8().await.unwrap(), 7);
     }
 }

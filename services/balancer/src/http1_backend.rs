@@ -2,6 +2,7 @@
 
 use crate::backend::{Backend, Http1Connection};
 use crate::routed_request::RoutedRequest;
+use service_http1::Framing;
 use service_http1::proxy::{
     BodySource, ExchangeError, ProxyExchange, RequestDeliveryState, Responder, ResponseForwarder,
     UpstreamConnectionMode,
@@ -18,6 +19,9 @@ const RESET_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long after its connections a stopping backend may close its listener.
 const STOP_TIMEOUT: Duration = Duration::from_millis(100);
 
+/// A backend's kernel accepts a request of this size even while the backend does not read.
+const UNREAD_BYTES_MAX: u64 = 32 << 10;
+
 /// Sends the request on an idle connection, or else on a new one. Returns the status, and the connection after a 101.
 pub(crate) async fn send_request(
     plan: &RoutedRequest<'_>,
@@ -33,6 +37,9 @@ pub(crate) async fn send_request(
             Some(connection) => connection,
             None => Http1Connection::new(plan.connect_to_backend(backend, &mut exchange.download).await?),
         };
+        connection
+            .set_silence_detection(fits_receive_window(plan), backend, &plan.route.pool.config)
+            .map_err(ExchangeError::not_started)?;
         let (error, mut delivery) =
             match exchange.send_http1(&mut connection.reader, &mut connection.writer).await {
                 Ok((101, _)) => return Ok((101, Some(connection))),
@@ -66,6 +73,17 @@ pub(crate) async fn send_request(
         }
         return Err(ExchangeError::Upstream(error, delivery));
     }
+}
+
+/// Whether a backend that is slow to read this request cannot be mistaken for a silent machine.
+fn fits_receive_window(plan: &RoutedRequest<'_>) -> bool {
+    let body_bytes = match plan.request.framing {
+        Framing::Empty => 0,
+        Framing::Length(bytes) => bytes,
+        Framing::Chunked | Framing::UntilClose => return false,
+    };
+    plan.request.mode != UpstreamConnectionMode::Upgrade
+        && body_bytes.saturating_add(plan.request.head.len() as u64) <= UNREAD_BYTES_MAX
 }
 
 /// Whether `backend` refuses or drops a connection on which no request is sent. A backend that stops resets the connections in

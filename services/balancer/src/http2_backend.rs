@@ -41,8 +41,12 @@ pub(crate) async fn send_request(
         let connection = match shared.take() {
             Some(connection) => connection,
             None => {
-                handshake(plan.connect_to_backend(backend, &mut exchange.download).await?, backend, backlog)
-                    .await?
+                let stream = plan.connect_to_backend(backend, &mut exchange.download).await?;
+                // An HTTP/2 server slows its clients by flow control, and keeps reading.
+                backend
+                    .detect_silence(&stream, &plan.route.pool.config)
+                    .map_err(ExchangeError::not_started)?;
+                handshake(stream, backend, backlog).await?
             }
         };
         match try_request(exchange, SendRequest::clone(&connection), request).await {

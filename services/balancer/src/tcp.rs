@@ -8,7 +8,7 @@ use crate::table::BackendPool;
 use service_host::{Connection, Failure, Refusal, RefusalKind};
 use std::io;
 use std::net::SocketAddr;
-use tokio::io::copy_bidirectional;
+use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
@@ -21,8 +21,8 @@ pub(crate) async fn proxy_connection(
     balancer.count_connection();
     let connecting = connect_to_backend(balancer, port, connection.peer(), connection.local()?);
     let (mut backend, _work) = balancer.host.measured(port, connecting).await?;
-    match copy_bidirectional(&mut connection, &mut backend).await {
-        Ok(_) => Ok(()),
+    match upstream::splice(&mut connection, &mut backend, Duration::MAX).await {
+        Ok(()) => Ok(()),
         // A reset is a normal way for a connection to end.
         Err(error) if error.kind() == io::ErrorKind::ConnectionReset => Ok(()),
         Err(error) => Err(error.into()),
