@@ -34,7 +34,34 @@ fn classify_handshake_error(error: &TlsError) -> Option<TlsMismatch> {
         TlsError::InvalidCertificate(Of::Expired | Of::ExpiredContext { .. }) => {
             TlsMismatch::Certificate("it has expired".to_owned())
         }
+        TlsError::InvalidCertificate(Of::NotValidForNameContext { expected, presented })
+            if !presented.is_empty() =>
+        {
+            // rustls has the names as `DnsName("a")` and `IpAddress(::1)`.
+            let names =
+                presented.iter().map(|name| name.split(['(', ')']).nth(1).unwrap_or(name).trim_matches('"'));
+            TlsMismatch::Certificate(format!(
+                "it is for {}, not for {}",
+                Vec::from_iter(names).join(", "),
+                expected.to_str()
+            ))
+        }
         TlsError::InvalidCertificate(why) => TlsMismatch::Certificate(why.to_string()),
         _ => return None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The message has the name that the client used, and those that would work.
+    #[test]
+    fn a_wrong_name_is_named() {
+        let presented = vec!["DnsName(\"db1.test\")".to_owned(), "IpAddress(10.0.0.1)".to_owned()];
+        let error =
+            CertificateError::NotValidForNameContext { expected: "db.test".try_into().unwrap(), presented };
+        let message = classify_handshake_error(&TlsError::InvalidCertificate(error)).unwrap().to_string();
+        assert!(message.ends_with("it is for db1.test, 10.0.0.1, not for db.test"), "{message}");
+    }
 }

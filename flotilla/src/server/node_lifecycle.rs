@@ -200,6 +200,13 @@ pub(crate) async fn start_node(
     let readiness = Arc::new(ReadinessProbeState::new());
     let checked = readiness.clone();
     let hooks = hooks.with_readiness(Arc::new(move |replicas| checked.combine_readiness(replicas)));
+    let (certified, tokens) = (tls.clone(), authenticator.clone());
+    // A visitor certificate may be for a customer's domain, whose owner could use it for DNS rebinding. Tokens stop that.
+    let hooks = hooks.with_certified_hosts(move |host| {
+        certified.covers_host(host)
+            || (tokens.mode() == access::TokenMode::Required
+                && certified.visitor_certificates().find(host).is_some())
+    });
     let started = Node::start_with_services(config, parts, hooks).await;
     let node = started.map_err(|error| StartFailure {
         is_foreign_directory: matches!(&error, StartError::Host(fatal) if fatal.is_foreign_directory()),

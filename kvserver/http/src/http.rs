@@ -45,6 +45,7 @@ pub(crate) mod response;
 pub(crate) mod response_body;
 pub(crate) mod retry_key;
 pub(crate) mod route;
+mod sender_refusals;
 mod server;
 mod service_handler;
 mod slots;

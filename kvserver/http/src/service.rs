@@ -337,6 +337,11 @@ pub trait NodeApi: Send + Sync + 'static {
         tokio::sync::watch::channel(false).1
     }
 
+    /// Whether the node accepts requests for `host` because one of its certificates has that name. By default it has none.
+    fn is_certified_host(&self, _host: &str) -> bool {
+        false
+    }
+
     /// The node's memory for requests in progress, which its services share. By default, a new budget without a memory limit.
     fn request_memory(&self) -> access::RequestMemory {
         access::RequestMemory::default()

@@ -77,6 +77,9 @@ impl DiskUsageCache {
     }
 }
 
+/// Answers [`NodeApi::is_certified_host`].
+pub(super) type CertifiedHostHook = Arc<dyn Fn(&str) -> bool + Send + Sync>;
+
 /// Decides the result of `/readyz`. It gets the readiness of the node's replicas, and may add conditions or explain what is
 /// missing. It must not block.
 pub type ReadinessHook = Arc<dyn Fn(Result<(), String>) -> Result<(), String> + Send + Sync>;
@@ -109,6 +112,7 @@ pub(crate) struct NodeService {
     pub(super) loaded_tokens: watch::Sender<LoadedTokens>,
     pub(super) more_metrics: Option<ExtraMetricsHook>,
     pub(super) readiness_hook: ReadinessHook,
+    pub(super) certified_hosts: CertifiedHostHook,
     pub(super) removal_hook: Option<(&'static str, NodeRemovalHook)>,
     /// Each with the reason why it cannot be removed.
     pub(super) required_spaces: BTreeMap<&'static str, &'static str>,
@@ -154,6 +158,7 @@ impl NodeService {
             loaded_tokens: watch::Sender::default(),
             more_metrics: None,
             readiness_hook: Arc::new(|readiness| readiness),
+            certified_hosts: Arc::new(|_| false),
             removal_hook: None,
             required_spaces: BTreeMap::new(),
         }
@@ -505,6 +510,10 @@ impl NodeApi for NodeService {
                 .collect(),
             watches: self.list_watch_statuses(),
         }
+    }
+
+    fn is_certified_host(&self, host: &str) -> bool {
+        (self.certified_hosts)(host)
     }
 
     fn readiness(&self) -> Result<(), String> {

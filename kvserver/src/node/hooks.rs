@@ -2,7 +2,7 @@
 
 use super::chunk_lane::ChunkLane;
 use super::data_directory::CloseHook;
-use super::frontend::{NodeRemovalHook, ReadinessHook};
+use super::frontend::{CertifiedHostHook, NodeRemovalHook, ReadinessHook};
 use crate::service::NodeApi;
 use http_routes::ServiceRoute;
 use raftstore::PeerRequestHandler;
@@ -18,6 +18,7 @@ pub(super) type ServiceRouteFactory = Box<dyn FnOnce(Arc<dyn NodeApi>) -> Vec<Se
 pub struct ServiceHttpHooks {
     pub(super) routes: ServiceRouteFactory,
     pub(super) readiness: ReadinessHook,
+    pub(super) certified_hosts: CertifiedHostHook,
     pub(super) chunks: Option<(ChunkLane, Arc<dyn PeerRequestHandler>)>,
     pub(super) removal: Option<(&'static str, NodeRemovalHook)>,
     pub(super) required_spaces: BTreeMap<&'static str, &'static str>,
@@ -33,6 +34,7 @@ impl ServiceHttpHooks {
         Self {
             routes: Box::new(routes),
             readiness: Arc::new(|readiness| readiness),
+            certified_hosts: Arc::new(|_| false),
             removal: None,
             required_spaces: BTreeMap::new(),
             chunks: None,
@@ -66,6 +68,12 @@ impl ServiceHttpHooks {
     #[must_use]
     pub fn with_readiness(self, readiness: ReadinessHook) -> Self {
         Self { readiness, ..self }
+    }
+
+    /// Lets `is_certified` answer [`NodeApi::is_certified_host`]. It runs for each request by such a name, and must not block.
+    #[must_use]
+    pub fn with_certified_hosts(self, is_certified: impl Fn(&str) -> bool + Send + Sync + 'static) -> Self {
+        Self { certified_hosts: Arc::new(is_certified), ..self }
     }
 
     /// Connects `lane` to the node, and lets `handler` answer the calls that other nodes make on theirs. The node owns

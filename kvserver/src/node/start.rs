@@ -189,6 +189,7 @@ impl Node {
             loaded_tokens,
             more_metrics: parts.metrics.take(),
             readiness_hook: hooks.readiness,
+            certified_hosts: hooks.certified_hosts,
             removal_hook: hooks.removal,
             required_spaces: hooks.required_spaces,
             ..NodeService::new(&startup.config, router.clone(), controller, readiness, leadership, rebuilder)

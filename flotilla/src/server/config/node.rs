@@ -161,6 +161,23 @@ impl Config {
                 )
             })?;
         }
+        for (name, settings) in &self.services.0 {
+            let takes_tokens = settings.is_enabled && !self.access.public.contains(name);
+            for address in settings.doors.iter().flat_map(|ports| ports.plaintext_addresses()) {
+                let is_local = split_host_port(address).is_ok_and(|(host, _)| is_loopback(host));
+                ensure_field(
+                    self.insecure || is_local || !takes_tokens,
+                    &format!("services.{name}.listen"),
+                    || {
+                        format!(
+                            "has {address}/plaintext, where tokens would cross the network unencrypted: listen on \
+                         127.0.0.1, list {name} in access.public if it needs no tokens, or say insecure = true \
+                         (--insecure) if the network is trusted"
+                        )
+                    },
+                )?;
+            }
+        }
         let mut seen: BTreeMap<&str, NodeId> = BTreeMap::new();
         for (id, RaftMemberAddresses { peer, http }) in &self.members.0 {
             for (field, address) in [("peer", peer), ("http", http)] {

@@ -83,6 +83,33 @@ mod tests {
         }
     }
 
+    /// On a secure node, a port that takes tokens may be plaintext only on loopback.
+    #[test]
+    fn tokens_stay_encrypted() {
+        let mut config = Config::default();
+        (config.tls.mode, config.access.tokens) = (tls::TlsMode::Required, access::TokenMode::Required);
+        [config.tls.certificate, config.tls.key, config.tls.authority] =
+            ["a", "b", "c"].map(std::path::PathBuf::from);
+        config.access.first_token_file = "first".into();
+        for (listen, public, is_refused) in [
+            ("0.0.0.0:7301/plaintext", None, true),
+            ("0.0.0.0:7301/plaintext", Some("sample"), false),
+            ("127.0.0.1:7301/plaintext", None, false),
+        ] {
+            config
+                .services
+                .0
+                .insert("sample".into(), Settings { is_enabled: true, ..Settings::listening(listen) });
+            config.access.public = public.map(str::to_owned).into_iter().collect();
+            let result = config.validate().map_err(|error| error.to_string());
+            assert_eq!(
+                result.as_ref().is_err_and(|why| why.contains("unencrypted")),
+                is_refused,
+                "{result:?}"
+            );
+        }
+    }
+
     /// An enabled service needs an explicit setting to listen beyond loopback.
     #[test]
     fn open_listeners_need_insecure() {

@@ -12,14 +12,15 @@ use std::sync::Arc;
 /// Rejects requests that a page of another site may have made a browser send.
 pub struct OriginChecker {
     origins: HostAllowlist,
+    node: Arc<dyn NodeApi>,
     pub(super) reader: BlockingStateReader,
 }
 
 impl OriginChecker {
-    /// Accepts the hosts that `config` allows, and those of the cluster as `node` knows it.
+    /// Accepts the hosts that `config` allows, those of the cluster as `node` knows it, and those in its certificates.
     pub fn new(config: &Config, node: Arc<dyn NodeApi>) -> Self {
         let origins = HostAllowlist::new(config.allowed_hosts.clone(), &node.cluster());
-        Self { origins, reader: BlockingStateReader::new(node) }
+        Self { origins, reader: BlockingStateReader::new(node.clone()), node }
     }
 
     /// Whether a request with this head may be answered.
@@ -31,14 +32,15 @@ impl OriginChecker {
     }
 
     pub(super) async fn check_host_and_origin(&self, head: &Parts) -> Result<(), Problem> {
-        match self.origins.check_host_and_origin(head) {
+        let check = || self.origins.check_host_and_origin(head, &|host| self.node.is_certified_host(host));
+        match check() {
             Err(OriginRejection::OtherHost(_)) => {}
             result => return Ok(result?),
         }
         // The host may be that of a node that joined since. That is rare, so it stays out of every request's future.
         self.origins
             .refresh_node_hosts(&Box::pin(self.reader.read_on_blocking_thread(|node| node.cluster())).await);
-        Ok(self.origins.check_host_and_origin(head)?)
+        Ok(check()?)
     }
 }
 

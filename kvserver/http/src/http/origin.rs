@@ -7,7 +7,7 @@
 //!   a form's.
 //! - **The page's own name**, resolved to the node (DNS rebinding). The browser then treats both as one site, and the page
 //!   can also read. `Host` holds that name, so it must be a name that cannot be registered publicly, a node's name, or one
-//!   that the operator allows.
+//!   that the operator allows or has put into a certificate.
 //!
 //! Non-browser clients send neither site nor origin. An accepted request costs one pass over its headers and no allocation.
 //! Proxy headers such as `X-Forwarded-Host` are ignored, because any client can forge them.
@@ -108,7 +108,11 @@ impl HostAllowlist {
     }
 
     /// Whether a request with this head may be answered.
-    pub(crate) fn check_host_and_origin<'a>(&self, head: &'a Parts) -> Result<(), OriginRejection<'a>> {
+    pub(crate) fn check_host_and_origin<'a>(
+        &self,
+        head: &'a Parts,
+        is_certified: &dyn Fn(&str) -> bool,
+    ) -> Result<(), OriginRejection<'a>> {
         let headers = OriginHeaders::from_head(head);
         if headers.hosts == 0 && head.version == Version::HTTP_10 && is_health_probe(head) {
             return Ok(());
@@ -117,7 +121,11 @@ impl HostAllowlist {
         let host =
             parse_host(authority).ok_or(OriginRejection::NoHost("is not a host, with or without a port"))?;
         let is_known = is_rebinding_safe(host) || self.is_node_host(host) || self.is_host_allowed(host, true);
-        if !(is_known || is_health_probe(head) || head.headers.contains_key(PROGRAM_HEADER)) {
+        if !(is_known
+            || is_health_probe(head)
+            || head.headers.contains_key(PROGRAM_HEADER)
+            || is_certified(host))
+        {
             return Err(OriginRejection::OtherHost(host));
         }
         if headers.site.is_none() && headers.origin.is_none() {
@@ -274,7 +282,7 @@ mod tests {
 
     fn refused(origins: &HostAllowlist, head: &Parts) -> Option<&'static str> {
         origins
-            .check_host_and_origin(head)
+            .check_host_and_origin(head, &|host| host == "certified.example")
             .err()
             .map(|stranger| &*Problem::from(stranger).code.into_owned().leak())
     }
@@ -314,6 +322,17 @@ mod tests {
         for bad in ["", ":7101", "a b", "a@b", "http://a", "a:b", "a..", "[::1", "[x]:1", "a/b", "<a>"] {
             let request = head("GET", "/v1/kv/k", &[("host", bad)]);
             assert_eq!(refused(&origins, &request), Some("bad_request"), "{bad}");
+        }
+    }
+
+    /// A certificate's name is a host of the node, but pages at its other ports remain other sites.
+    #[test]
+    fn certified_names_are_hosts_but_not_origins() {
+        let (origins, host) = (origins(&[]), ("host", "certified.example:7101"));
+        for (origin, code) in
+            [("https://certified.example:7101", None), ("https://certified.example", Some("other_site"))]
+        {
+            assert_eq!(refused(&origins, &head("PUT", "/v1/kv/k", &[host, ("origin", origin)])), code);
         }
     }
 

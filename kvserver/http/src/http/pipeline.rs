@@ -12,6 +12,7 @@ use crate::http::context::{HyperResult, RequestContext, RoutedRequest};
 use crate::http::receipts::ReceiptAdmission;
 use crate::http::request_id::{REQUEST_ID, RequestId};
 use crate::http::response_body::{HandlerOutput, ResponseBody};
+use crate::http::sender_refusals::sender_refusal;
 use crate::http::{retry_key, target, traced};
 use crate::stages::RequestStageTimings;
 use crate::writer_identity::WriterIdentity;
@@ -83,7 +84,19 @@ async fn run_steps<T: HandlerOutput>(
             Some(route) if route.retries_with_503 => problem.retried_with_503(),
             _ => problem,
         };
-        log_and_build_response(admit_and_handle(context, limit, &*handler).await.map_err(for_clients), id)
+        let result = admit_and_handle(context, limit, &*handler).await.map_err(for_clients);
+        let (status, cause) = match &result {
+            Ok(response) => (response.status(), "see its response"),
+            Err(problem) => (problem.status, problem.detail.as_str()),
+        };
+        if status.as_u16() >= 400
+            && let Some(refusal) =
+                sender_refusal(&head, connection.routes.required_permission(lookup), status)
+        {
+            let detail = format!("{route} got {status}: {}", redact_secrets(cause));
+            server.record_refusal(refusal, connection.peer, &detail);
+        }
+        log_and_build_response(result, id)
     };
     let traced = traced::begin_span(&server.tracer, &head, id, began);
     let (mut response, mut stages) =
