@@ -7,8 +7,12 @@ use crate::support::{
 use client::{Client, Config, Credentials, Error};
 use serde_json::json;
 use std::path::Path;
+use std::sync::Arc;
 use tests::{Cluster, Node, Ports, Run, Shape, eventually, http, rounds, run};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 /// Writes continuously until stopped.
 fn write(client: Client, name: &'static str) -> BackgroundLoad {
@@ -192,5 +196,79 @@ async fn plain_http_is_told_to_use_https() {
     {
         let Run { stderr, .. } = run([command, &["--nodes", &node]].concat()).await;
         assert!(stderr.contains("https") && stderr.contains("--ca-file"), "{command:?}: {stderr}");
+    }
+}
+
+/// Sends `preamble` in plaintext, and then shakes hands with `name`, offering `protocol`.
+async fn handshake(
+    folder: &Path,
+    address: &str,
+    preamble: &str,
+    name: &'static str,
+    protocol: &str,
+) -> std::io::Result<TlsStream<TcpStream>> {
+    let mut config = ::tls::client_config_with_ca(&folder.join("authority.pem")).expect("an authority");
+    config.alpn_protocols = vec![protocol.into()];
+    let mut socket = TcpStream::connect(address).await?;
+    socket.write_all(preamble.as_bytes()).await?;
+    TlsConnector::from(Arc::new(config)).connect(name.try_into().expect("a name"), socket).await
+}
+
+/// On a node that requires TLS, the balancer's ports redirect, terminate with HTTP/2 behind a PROXY header, and pass through. The
+/// node accepts its certificate's name, and logs other names and refused senders.
+#[tokio::test(flavor = "multi_thread")]
+async fn ports_have_their_own_modes_and_names() {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let folder = scratch.path();
+    certify_as(folder, "127.0.0.1,shop.test").await;
+    let file = Some(configure_tls(folder, "required"));
+    let (ports, mut cluster) = (Ports::take(3), Cluster::prepare(&Shape { file, ..one_node() }));
+    let (plain, secure, tcp) = (ports.address(0), ports.address(1), ports.address(2));
+    let (api, node) = (cluster.seeds().remove(0), cluster.node(1));
+    node.enable_at("balancer", &format!("http={plain}/redirect,https={secure},tcp1={tcp}/passthrough"));
+    node.start();
+    let (web, mail) = (program(b"").await, program(b"220 hello\r\n").await);
+    let config = json!({
+        "routes": [{"pool": "web"}],
+        "pools": {"web": {"backends": {&web.address: 1}}, "mail": {"backends": {&mail.address: 1}}},
+        "ports": {"tcp1": "mail"},
+        "trusts": ["127.0.0.1"],
+    });
+    let trusting = ::tls::client_config_with_ca(&folder.join("authority.pem")).expect("an authority");
+    let client =
+        reqwest::Client::builder().no_proxy().tls_backend_preconfigured(trusting).build().expect("a client");
+    eventually("the node takes a request under its certificate's name", || async {
+        let request = client.put(format!("https://{api}/v1/balancer")).header("host", "shop.test");
+        let request = request.header("content-type", "application/json").body(config.to_string());
+        request.send().await.ok()?.error_for_status().ok()
+    })
+    .await;
+    let redirected = eventually("the balancer knows its routes", || async {
+        client.get(format!("http://{plain}/cart?x")).send().await.ok()?.error_for_status().ok()
+    })
+    .await;
+    assert_eq!(redirected.url().as_str(), format!("https://{secure}/cart?x"));
+    assert_eq!(Connection::open(&tcp).await.line().await, "220 hello\r");
+
+    let preamble = "PROXY TCP4 192.0.2.7 127.0.0.1 5 443\r\n";
+    let stream = handshake(folder, &secure, preamble, "shop.test", "h2").await.expect("it offers h2");
+    let (mut sender, connection) = h2::client::handshake(stream).await.expect("it speaks HTTP/2");
+    common::task::spawn(connection);
+    let request = hyper::Request::get("https://shop.test/").header("x-forwarded-for", "192.0.2.66");
+    let (response, _) = sender.send_request(request.body(()).expect("a request"), true).expect("a stream");
+    let (mut body, mut head) = (response.await.expect("a response").into_body(), String::new());
+    while let Some(piece) = body.data().await {
+        head.push_str(&String::from_utf8_lossy(&piece.expect("a body")));
+    }
+    assert!(
+        head.contains("x-forwarded-for: 192.0.2.7\r\n") && head.contains("x-forwarded-proto: https\r\n"),
+        "{head}"
+    );
+
+    assert!(handshake(folder, &secure, "", "typo.test", "h2").await.is_err());
+    let push = client.post(format!("https://{api}/v1/logs")).header("host", "alias.test");
+    assert_eq!(push.send().await.expect("a response").status(), 403);
+    for words in ["asks for typo.test", "alias.test", "a sender's token or host name is not allowed"] {
+        until(words, async || node.log().contains(words)).await;
     }
 }

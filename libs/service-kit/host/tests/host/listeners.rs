@@ -181,3 +181,46 @@ async fn half_closed_clients_are_answered() {
     let answer = read_to_end(client).await;
     assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
 }
+
+/// An HTTP port answers a known ACME challenge in every mode, and treats other requests as its mode says.
+#[tokio::test]
+async fn challenges_are_answered_in_every_mode() {
+    for (mode, otherwise) in [
+        ("", "from the service"),
+        ("/plaintext", "from the service"),
+        ("/redirect", "location: https://shop.test/.well-known/acme-challenge/other\r\n"),
+        ("/terminate", "https_required"),
+    ] {
+        let parts = |host: &Host| {
+            host.set_acme_responder(Box::new(|token| {
+                Box::pin(async move { (token == "known").then(|| "proof".to_owned()) })
+            }));
+            let router = axum::Router::new().route("/{*path}", get("from the service"));
+            Parts::new().listener(Listener::http("http", Right::Read, router))
+        };
+        let node =
+            Node::new(&Network::calm(), 1, listening(&format!("127.0.0.1:0{mode}"), |_| {}), parts).await;
+        node.services.start().await;
+        for (token, expected) in [("known", "\r\n\r\nproof"), ("other", otherwise)] {
+            let mut stream = connect_and_send(&node.address("http").await, b"GET /.well-").await;
+            let rest = format!(
+                "known/acme-challenge/{token} HTTP/1.1\r\nhost: shop.test\r\nconnection: close\r\n\r\n"
+            );
+            stream.write_all(rest.as_bytes()).await.expect("done");
+            let response = read_to_end(stream).await;
+            assert!(response.contains(expected), "{mode}: {response}");
+        }
+    }
+}
+
+/// A port stays closed if its protocol cannot have the mode, rather than serve in plaintext.
+#[tokio::test]
+async fn a_meaningless_mode_keeps_the_port_closed() {
+    for listen in ["127.0.0.1:0/redirect", "127.0.0.1:0/passthrough"] {
+        let parts = |_: &Host| Parts::new().listener(Listener::tcp("lines", Right::Write, echo));
+        let node = Node::new(&Network::calm(), 1, listening(listen, |_| {}), parts).await;
+        node.services.start().await;
+        let has_advice = async || format!("{:?}", node.part("lines")).contains("/terminate").then_some(());
+        eventually("the status names the modes that work", has_advice).await;
+    }
+}
