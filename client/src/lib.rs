@@ -140,6 +140,7 @@ mod time;
 #[cfg(feature = "tls")]
 mod tls_diagnosis;
 mod tls_mismatch;
+mod token_edit;
 mod topics;
 mod transaction;
 mod transport;
@@ -180,6 +181,7 @@ pub use sequence::SequencedWriteResult;
 pub use session::{IDLE_MAX, WINDOW};
 pub use time::{ClusterTime, ClusterTimeSource};
 pub use tls_mismatch::TlsMismatch;
+pub use token_edit::TokenEdit;
 pub use topics::{Message, MessageOrLoss, Published, Subscription};
 pub use traces::{ParseTraceContextError, TraceContext};
 pub use transaction::{Transaction, TransactionCommitResult};

@@ -1,11 +1,12 @@
 //! `flotilla token …` and `flotilla audit`: access tokens and the admin audit log.
 
 mod logins;
+mod rights;
 
 use crate::commands::admin::{self, AdminCommandArgs, AdminConnectionArgs, EXIT_CODES};
 use crate::commands::profile;
 use crate::ownership::print_required_owner;
-use access::{AssignableTokenRole, Grant, KeyScope, NODE_PREFIX, RESOURCE_SCOPES, TokenReach, is_token_name};
+use access::{Grant, NODE_PREFIX, RESOURCE_SCOPES, TokenReach, is_token_name};
 use clap::Subcommand;
 use kvserver::service::{
     AuditEntryJson, AuditLogJson, IssuedCredentialsJson, IssuedTokenJson, S3KeyJson, TokenJson,
@@ -13,6 +14,7 @@ use kvserver::service::{
 };
 use kvserver::{RecoveryKey, fresh_token};
 use logins::ChosenLoginArgs;
+use rights::{EditTokenArgs, TokenRightsArgs};
 use serde_json::json;
 use service_cli::arguments::{parse_duration, to_millis};
 use service_cli::atomic_file::{AtomicFile, SECRET};
@@ -38,22 +40,15 @@ pub(crate) enum TokenCommand {
     #[command(after_long_help = "Examples:
   flotilla token create ci --role write --keys default/builds/ --lasts 90d --to ci-token
   flotilla token create photos --role read --keys files/photos/ --s3
+  flotilla token create billing --scope 'topics:read:shop.*' --scope redis:write:3 --scope logs:send
   flotilla token create shop --role write --service s3 --s3-key-from shop.env")]
+    #[command(group(clap::ArgGroup::new("allowed").required(true).args(["role", "scope"])))]
     Create {
         /// The token's name: lowercase letters, digits and dashes
         #[arg(value_parser = parse_token_name)]
         name: String,
-        /// The role: read, write, admin, backup (take backups, change nothing), send (add logs, metrics and records, read
-        /// nothing), or append (read and add files and records, never delete or overwrite)
-        #[arg(long, value_name = "ROLE")]
-        role: AssignableTokenRole,
-        /// Restrict it to these keys: a space, a space and key prefix such as default/users/, or *. files/BUCKET/PREFIX names
-        /// files, topics/PREFIX topics, and topics/NAME/ one topic; may be repeated
-        #[arg(long, value_name = "KEYS")]
-        keys: Vec<KeyScope>,
-        /// Restrict it to this service, besides the keys; cluster covers the cluster's own status; may be repeated
-        #[arg(long, value_name = "NAME")]
-        service: Vec<String>,
+        #[command(flatten)]
+        rights: TokenRightsArgs,
         /// How long it is valid: 12h, 90d; by default it never expires
         #[arg(long, value_name = "TIME", value_parser = parse_duration)]
         lasts: Option<Duration>,
@@ -64,6 +59,17 @@ pub(crate) enum TokenCommand {
         logins: ChosenLoginArgs,
         #[command(flatten)]
         goal: TokenOutputArgs,
+    },
+    /// Change a token's rights; its secret stays valid, and its open connections are closed
+    #[command(after_long_help = "Examples:
+  flotilla token edit billing --add-scope files:read:invoices --remove-scope logs:send
+  flotilla token edit ci --role read --keys default/builds/")]
+    Edit {
+        /// The token's name
+        #[arg(value_parser = parse_token_name)]
+        name: String,
+        #[command(flatten)]
+        edit: EditTokenArgs,
     },
     /// List the tokens and what each reaches, without their secrets
     #[command(after_long_help = "Example:\n  flotilla token list")]
@@ -171,12 +177,23 @@ fn parse_any_name(name: &str) -> Result<String, String> {
 pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Failure> {
     let AdminCommandArgs { admin, command } = args;
     match command {
-        TokenCommand::Create { name, role, keys, service: services, lasts, s3, logins, goal } => {
-            let mut new = json!({"name": name, "role": role, "keys": keys, "services": services, "lasts_ms": lasts.map(to_millis)});
+        TokenCommand::Create { name, rights, lasts, s3, logins, goal } => {
+            let mut new = rights.to_json();
+            new["name"] = json!(name);
+            new["lasts_ms"] = json!(lasts.map(to_millis));
             if let Some(logins) = logins.read(&admin).await? {
                 new["logins"] = logins;
             }
             issue_token(&admin, RouteCall::post("/v1/tokens", new), s3, goal).await
+        }
+        TokenCommand::Edit { name, edit } => {
+            let call = RouteCall::post(format!("/v1/tokens/{name}/edit"), edit.to_json()).reporting_missing();
+            let reach: TokenReachJson = call.fetch(&admin).await?;
+            print_warnings(&reach);
+            admin::print_response(&admin, &json!(reach).to_string(), || {
+                Ok(format_scopes(&name, &reach)
+                    .unwrap_or_else(|| format!("{name} has the role {}\n", reach.role)))
+            })
         }
         TokenCommand::List => {
             admin::request_and_print(&admin, RouteCall::get("/v1/tokens"), format_tokens).await
@@ -296,10 +313,18 @@ async fn request_credentials(
 ) -> Result<IssuedCredentialsJson, Failure> {
     let credentials: IssuedCredentialsJson = asking.fetch(admin).await?;
     profile::record_new_secret(&credentials.issued.token);
-    for warning in reach_of(&credentials.issued.about, credentials.reach.as_ref()).warnings {
+    print_warnings(&reach_of(&credentials.issued.about, credentials.reach.as_ref()));
+    Ok(credentials)
+}
+
+fn print_warnings(reach: &TokenReachJson) {
+    for warning in &reach.warnings {
         terminal::print_note(&format!("warning: {warning}"));
     }
-    Ok(credentials)
+}
+
+fn format_scopes(name: &str, reach: &TokenReachJson) -> Option<String> {
+    (!reach.scopes.is_empty()).then(|| format!("{name} has the scopes {}\n", reach.scopes.join(" ")))
 }
 
 fn format_credentials(credentials: &IssuedCredentialsJson) -> String {
@@ -342,6 +367,7 @@ fn format_tokens(list: &TokenListJson) -> String {
     let mut text =
         terminal::format_table(&["TOKEN", "ROLE", "KEYS", "SERVICES", "FILES", "TOPICS", "GOOD UNTIL"], rows);
     for TokenJson { name, .. } in &list.listed.tokens {
+        text.extend(list.reach.get(name).and_then(|reach| format_scopes(name, reach)));
         text.extend(
             list.logins.get(name).map(|logins| format!("{name} has the logins {}\n", logins.join(" "))),
         );

@@ -16,7 +16,7 @@ pub(crate) async fn serve_connection(
     room: BatchByteBudget,
     connection: Connection,
 ) -> Result<(), Failure> {
-    let is_add_only = connection.caller().is_add_only();
+    let is_add_only = connection.caller().only_adds_through("graphite");
     let (mut reader, metrics) = (LineReader::new(connection), host.operation_metrics("line"));
     let mut collected = CollectedBatch::default();
     let mut in_flight: Option<QueuedBatch> = None;

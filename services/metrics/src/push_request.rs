@@ -52,7 +52,7 @@ pub(crate) async fn append_pushed(
     mut pushed: PushedSamples,
 ) -> Result<AppendReport, Problem> {
     let store = SeriesStore::of(host);
-    pushed.batch.set_add_only(caller.is_add_only());
+    pushed.batch.set_add_only(caller.only_adds_through("metrics"));
     let appending = store.append(sender, now_ms, pushed.batch.with_overflow(OverflowLane::Pushed));
     // Only the payloads are left.
     let mut reservation = MemoryMeter::detach(pushed.charge);

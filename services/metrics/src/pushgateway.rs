@@ -124,13 +124,16 @@ async fn push(
         families.finish()
     };
     let (_, mut push) = decode_request(&host, &sender, decode).await?;
-    if caller.is_add_only() && mode.empties_group(&push.families) {
+    if caller.only_adds_through("metrics") && mode.empties_group(&push.families) {
         let why = "a PUT without metrics deletes those of the group, which an add-only token may not do";
         return Err(Problem::new(StatusCode::FORBIDDEN, why));
     }
     if matches!(caller, Caller::Holder(_)) && host.chunks()?.format_level()? >= FormatLevel::ADD_ONLY_SAMPLES
     {
-        let token = group::PushingToken { name: caller.name().to_owned(), is_add_only: caller.is_add_only() };
+        let token = group::PushingToken {
+            name: caller.name().to_owned(),
+            is_add_only: caller.only_adds_through("metrics"),
+        };
         push.families.values_mut().for_each(|family| family.pushed_by = Some(token.clone()));
     }
     let store = SeriesStore::of(&host);

@@ -16,8 +16,8 @@ use crate::service::{
 };
 use crate::tokens::{IssuedToken, NAME_USED, NO_SUCH_TOKEN, RecoveryKey, StoredAuditEntry, TokenStore};
 use access::{
-    AssignableTokenRole, Authenticator, Caller, Grant, NODE_PREFIX, S3Key, SealedLogin, SigningKey,
-    TokenMode, TokenRecord, is_token_name, redact_audit_entry,
+    Authenticator, Caller, Grant, NODE_PREFIX, S3Key, SealedLogin, SigningKey, TokenMode, TokenRecord,
+    TokenRights, is_token_name, redact_audit_entry,
 };
 use common::btree::CollectBTree;
 use futures_util::FutureExt;
@@ -25,7 +25,7 @@ use http_routes::RoutePermission::Cluster;
 use http_routes::{BodyContentDoc, ParameterDoc, Problem, ResponseDoc, RouteDoc};
 use hyper::StatusCode;
 use proto::{Code, Error, NodeId, Right};
-use requests::{ChosenLogins, CreateTokenRequest};
+use requests::{ChosenLogins, CreateTokenRequest, EditTokenRequest, parse_rights};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
@@ -77,6 +77,15 @@ pub(super) fn routes() -> Vec<Route> {
                 .with_parameters(&[NAME, KEEP, LASTS, S3, TIMEOUT])
                 .with_optional_body(BodyContentDoc::json_request_body::<ChosenLogins>())
                 .with_responses(&[created, NO_TOKEN])
+                .with_responses(GROUP_ERRORS),
+        ),
+        Route::new(POST, "/v1/tokens/{name}/edit", Cluster(Right::Admin), limited_handler(edit_token)).with_doc(
+            RouteDoc::new("editToken", "Change a token's rights")
+                .with_details("Its secrets stay valid. All nodes close its open connections and streams shortly.")
+                .with_parameters(&[NAME, TIMEOUT])
+                .with_required_body(BodyContentDoc::json_request_body::<EditTokenRequest>())
+                .with_json_response::<TokenReachJson>(200, "What the token reaches after the change.")
+                .with_responses(&[NO_TOKEN])
                 .with_responses(GROUP_ERRORS),
         ),
         Route::new(PUT, "/v1/signing-key", Cluster(Right::Admin), limited_handler(put_signing_key)).with_doc(
@@ -152,9 +161,9 @@ fn token_json(name: &str, record: &TokenRecord) -> TokenJson {
     }
 }
 
-fn reach_json(server: &HttpServerState, grant: &Grant) -> TokenReachJson {
+fn reach_json(server: &HttpServerState, rights: &TokenRights) -> TokenReachJson {
     let has_space = |name: &str| server.service.wait_for_space(name).now_or_never().is_some();
-    server.authenticator.token_reach(grant, &has_space).into()
+    server.authenticator.reach_of_rights(rights, &has_space).into()
 }
 
 async fn list_tokens(context: RequestContext<'_>) -> Result<Response, Problem> {
@@ -170,7 +179,7 @@ async fn list_tokens(context: RequestContext<'_>) -> Result<Response, Problem> {
         records.iter().map(|(name, stored)| (name.clone(), login_labels(stored.chosen_logins(now_ms))));
     let logins = logins.filter(|(_, labels)| !labels.is_empty()).collect_map();
     let reach =
-        records.into_iter().map(|(name, stored)| (name, reach_json(context.server, &stored.record.grant)));
+        records.into_iter().map(|(name, stored)| (name, reach_json(context.server, &stored.rights())));
     Ok(json::json_response(&TokenListJson {
         listed: TokensJson { tokens },
         reach: reach.collect_map(),
@@ -180,7 +189,7 @@ async fn list_tokens(context: RequestContext<'_>) -> Result<Response, Problem> {
 
 async fn create_token(mut context: RequestContext<'_>) -> Result<Response, Problem> {
     let (store, deadline) = authorized_token_store(&context)?;
-    let CreateTokenRequest { name, role, keys, services, lasts_ms, logins } =
+    let CreateTokenRequest { name, role, keys, services, scopes, lasts_ms, logins } =
         controller::parse_body(&mut context).await?;
     check_token_name(&name)?;
     if [Caller::Anybody.name(), Caller::Nobody.name()].contains(&name.as_str()) {
@@ -188,17 +197,13 @@ async fn create_token(mut context: RequestContext<'_>) -> Result<Response, Probl
             "audit records use the name {name} for callers without a token"
         )));
     }
-    let keys: Result<_, String> = keys.iter().map(|keys| keys.parse()).collect();
-    let grant = keys.and_then(|keys| Grant::new(role, keys, services)).map_err(Problem::bad_request)?;
-    // The services of the other roles are fixed.
-    if matches!(role, AssignableTokenRole::Read | AssignableTokenRole::Write) {
-        context.server.authenticator.check_services(&grant).map_err(Problem::bad_request)?;
-    }
+    let rights = parse_rights(role, &keys, &services, &scopes).map_err(Problem::bad_request)?;
+    context.server.authenticator.check_rights(&rights).map_err(Problem::bad_request)?;
     let lasts = lasts_ms.map(Duration::from_millis);
-    context.add_audit_detail(&format_grant_flags(&name, &grant, lasts));
+    context.add_audit_detail(&format_grant_flags(&name, &rights, lasts));
     let signing_key = requested_signing_key(&context, &store, deadline).await?;
     let chosen = logins.unwrap_or_default().seal(&context, &store, deadline).await?;
-    let made = store.create_token(&name, grant, lasts, &chosen, deadline).await;
+    let made = store.create_token(&name, rights, lasts, &chosen, deadline).await;
     let made = made.map_err(|error| match error.code {
         Code::VersionMismatch { .. } => Error { message: NAME_USED.to_owned(), ..error },
         _ => error,
@@ -218,6 +223,21 @@ async fn rotate_token(mut context: RequestContext<'_>) -> Result<Response, Probl
     let chosen = logins.seal(&context, &store, deadline).await?;
     let made = store.rotate(name, keeps, lasts, &chosen, deadline).await.map_err(map_token_not_found)?;
     Ok(new_token_response(&context, made, signing_key).await)
+}
+
+async fn edit_token(mut context: RequestContext<'_>) -> Result<Response, Problem> {
+    let (store, deadline) = authorized_token_store(&context)?;
+    let request: EditTokenRequest = controller::parse_body(&mut context).await?;
+    let name = context.path_parameter("name");
+    check_token_name(name)?;
+    let edit = |current: TokenRights| -> Result<TokenRights, String> {
+        let rights = request.apply(current)?;
+        store.authenticator.check_rights(&rights).map(|()| rights)
+    };
+    context.add_audit_detail(&request.format_flags());
+    let rights = store.edit_rights(name, &edit, deadline).await.map_err(map_token_not_found)?;
+    await_local_propagation(&context, |authenticator| authenticator.enforces(name, &rights)).await;
+    Ok(json::json_response(&reach_json(context.server, &rights)))
 }
 
 /// What to do with the signing key.
@@ -298,14 +318,8 @@ pub(super) async fn revoke_node_token(server: &HttpServerState, node: NodeId) {
 }
 
 /// Describes a new token for the audit log, in command-line syntax.
-fn format_grant_flags(name: &str, grant: &Grant, lasts: Option<Duration>) -> String {
-    let (role, limits) = (grant.token_role(), grant.limits());
-    let mut flags = format!(" {name} --role {role}");
-    if role != AssignableTokenRole::Backup {
-        limits.keys.iter().for_each(|keys| flags += &format!(" --keys {keys}"));
-        limits.services.iter().for_each(|service| flags += &format!(" --service {service}"));
-    }
-    flags + &format_lifetime_flag(lasts)
+fn format_grant_flags(name: &str, rights: &TokenRights, lasts: Option<Duration>) -> String {
+    format!(" {name} {rights}{}", format_lifetime_flag(lasts))
 }
 
 fn format_lifetime_flag(lasts: Option<Duration>) -> String {
@@ -363,7 +377,7 @@ async fn requested_signing_key(
 /// Responds with the new secret once this node accepts it.
 async fn new_token_response(
     context: &RequestContext<'_>,
-    IssuedToken { token, record, ending_logins }: IssuedToken,
+    IssuedToken { token, stored, ending_logins }: IssuedToken,
     signing_key: Option<SigningKey>,
 ) -> Response {
     let text = token.reveal();
@@ -372,8 +386,8 @@ async fn new_token_response(
         let S3Key { access_key_id, secret_access_key, .. } = key.derive_s3_key(token.name(), &token.digest());
         S3KeyJson { access_key_id, secret_access_key }
     });
-    let issued = IssuedTokenJson { token: text, about: token_json(token.name(), &record) };
-    let mut reach = reach_json(context.server, &record.grant);
+    let issued = IssuedTokenJson { token: text, about: token_json(token.name(), &stored.record) };
+    let mut reach = reach_json(context.server, &stored.rights());
     for label in login_labels(ending_logins.iter()) {
         reach.warnings.push(format!(
             "the login {label} ends with the old secret: to keep it, rotate again and choose it"
@@ -392,7 +406,7 @@ async fn await_local_propagation(context: &RequestContext<'_>, holds: impl Fn(&A
 #[cfg(test)]
 mod tests {
     use super::*;
-    use access::Role;
+    use access::{AssignableTokenRole, Role};
 
     /// The audit log says what a new token may do, as the command that makes it would.
     #[test]
@@ -400,11 +414,14 @@ mod tests {
         let keys = vec!["app".parse().expect("keys"), "default/users/".parse().expect("keys")];
         let grant = Grant { role: Role::Write, keys, services: vec!["chat".to_owned()] };
         assert_eq!(
-            format_grant_flags("ci", &grant, Some(Duration::from_secs(90))),
+            format_grant_flags("ci", &grant.into(), Some(Duration::from_secs(90))),
             " ci --role write --keys app --keys default/users/ --service chat --lasts 90s"
         );
-        assert_eq!(format_grant_flags("root", &Grant::everything(Role::Admin), None), " root --role admin");
+        assert_eq!(
+            format_grant_flags("root", &Grant::everything(Role::Admin).into(), None),
+            " root --role admin"
+        );
         let sender = Grant::new(AssignableTokenRole::Send, vec![], vec!["logs".to_owned()]).unwrap();
-        assert_eq!(format_grant_flags("web", &sender, None), " web --role send --service logs");
+        assert_eq!(format_grant_flags("web", &sender.into(), None), " web --role send --service logs");
     }
 }

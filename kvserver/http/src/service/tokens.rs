@@ -71,7 +71,7 @@ pub struct S3KeyJson {
 pub struct TokenJson {
     /// Its name.
     pub name: String,
-    /// What it allows. The roles `backup`, `send` and `append` show as `read`, with tags such as `role:backup` among the
+    /// What it allows. Scopes and the roles `backup`, `send` and `append` show as `read`, with tags such as `role:backup` among the
     /// services; the token's `reach` has them decoded.
     #[schemars(with = "String")]
     pub role: Role,
@@ -114,7 +114,7 @@ pub struct TokenListJson {
 #[schemars(rename = "TokenReach")]
 #[non_exhaustive]
 pub struct TokenReachJson {
-    /// The role that it was created with.
+    /// Its role, or `scoped` if it has scopes; `keys`, `files` and `topics` then hold their names.
     pub role: String,
     /// Spaces, each with an optional key prefix. `(all-redis)` is all keys of that service, through its protocol.
     pub keys: Vec<String>,
@@ -126,11 +126,23 @@ pub struct TokenReachJson {
     pub topics: Vec<String>,
     /// Where it reaches less or more than its limits suggest.
     pub warnings: Vec<String>,
+    /// Its scopes, if it has any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub scopes: Vec<String>,
 }
 
 impl From<TokenReach> for TokenReachJson {
-    fn from(TokenReach { role, keys, services, files, topics, warnings, .. }: TokenReach) -> Self {
-        Self { role: role.to_string(), keys, services, files, topics, warnings }
+    fn from(TokenReach { role, keys, services, files, topics, warnings, scopes, .. }: TokenReach) -> Self {
+        let role = if scopes.is_empty() { role.to_string() } else { "scoped".to_owned() };
+        Self {
+            role,
+            keys,
+            services,
+            files,
+            topics,
+            warnings,
+            scopes: scopes.iter().map(ToString::to_string).collect(),
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 //! The records are the only list of ids, so a revocation has nothing to clean up. A writer reads [`GUARD`], checks all records,
 //! and then writes its record and the guard in one transaction, unless the guard has changed.
 
-use super::store::{TOKENS, TokenStore, prefixed_key, random_request_id, unexpected_reply_error};
+use super::store::{TokenStore, random_request_id, token_key, unexpected_reply_error};
 use crate::service::{Operation, Reply};
 use access::{SPACE, SealedLogin};
 use bytes::Bytes;
@@ -20,7 +20,7 @@ impl TokenStore {
         self.service.level() >= FormatLevel::CLUSTER_SETTINGS
     }
 
-    /// Writes the record `value` if it meets `expect`, which is `Absent` or a version, and no other token has an id of `chosen`.
+    /// Writes the record `value` if it meets `expect`, which is `Absent` or `Exactly`, and no other token has an id of `chosen`.
     pub(super) async fn put_with_unique_ids(
         &self,
         name: &str,
@@ -29,20 +29,19 @@ impl TokenStore {
         chosen: &[SealedLogin],
         deadline: Instant,
     ) -> Result<(), Error> {
-        let [guard, record]: [QualifiedKey; 2] =
-            [Bytes::from(GUARD), prefixed_key(TOKENS, name)].map(|key| QualifiedKey { space: None, key });
+        let (guard, record) = (QualifiedKey { space: None, key: Bytes::from(GUARD) }, token_key(name));
         // A round is repeated only if another writer has succeeded, and until the deadline.
         loop {
-            let guard_version = self.read_version(&guard, deadline).await?;
-            let record_version = self.read_version(&record, deadline).await?;
-            if unchanged_since(record_version) != expect {
-                let code = Code::VersionMismatch { current: record_version.unwrap_or(Version(0)) };
+            let (_, guard_unchanged) = self.read_version(&guard, deadline).await?;
+            let (current, record_unchanged) = self.read_version(&record, deadline).await?;
+            if record_unchanged != expect {
+                let code = Code::VersionMismatch { current };
                 return Err(Error::new(code, "another request has changed the token"));
             }
             self.check_ids_are_free(name, chosen, deadline).await?;
             let write = request::Operation::Transaction(Transaction {
                 conditions: vec![
-                    (guard.clone(), KeyCondition::Is(unchanged_since(guard_version))),
+                    (guard.clone(), KeyCondition::Is(guard_unchanged)),
                     (record.clone(), KeyCondition::Is(expect)),
                 ],
                 then: vec![
@@ -80,16 +79,19 @@ impl TokenStore {
         Ok(())
     }
 
-    async fn read_version(&self, key: &QualifiedKey, deadline: Instant) -> Result<Option<Version>, Error> {
+    /// A key's version, and the condition that the key is unchanged.
+    async fn read_version(
+        &self,
+        key: &QualifiedKey,
+        deadline: Instant,
+    ) -> Result<(Version, WritePrecondition), Error> {
         match self.execute_operation(Operation::Get { key: key.key.clone() }, deadline).await {
-            Ok(Reply::Value { version, .. }) => Ok(Some(version)),
+            Ok(Reply::Value { version, revision, .. }) => {
+                Ok((version, WritePrecondition::Exactly { version, revision }))
+            }
             Ok(_) => Err(unexpected_reply_error()),
-            Err(error) if error.code == Code::NotFound => Ok(None),
+            Err(error) if error.code == Code::NotFound => Ok((Version(0), WritePrecondition::Absent)),
             Err(error) => Err(error),
         }
     }
-}
-
-fn unchanged_since(version: Option<Version>) -> WritePrecondition {
-    version.map_or(WritePrecondition::Absent, WritePrecondition::Version)
 }

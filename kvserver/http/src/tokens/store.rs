@@ -2,12 +2,12 @@
 
 use crate::service::{NodeApi, Operation, Reply, SequencedKey, WriteLeaseOptions};
 use access::{
-    AdminAuditEvent, Authenticator, Grant, NODE_PREFIX, Role, SECRET_BYTES, SPACE, SealedLogin, StoredSecret,
-    StoredToken, Token, TokenRecord, is_last_admin,
+    AdminAuditEvent, Authenticator, Digest, Grant, NODE_PREFIX, Role, SECRET_BYTES, SPACE, SealedLogin,
+    StoredSecret, StoredToken, Token, TokenRecord, TokenRights, is_last_admin,
 };
 use bytes::Bytes;
-use proto::request::{self, KeyAction, QualifiedKey, Request, Transaction, TransactionResult};
-use proto::{Code, ControllerChange, Error, KeyExpiry, Space, Version, WritePrecondition};
+use proto::request::{self, KeyAction, KeyCondition, QualifiedKey, Request, Transaction, TransactionResult};
+use proto::{Code, ControllerChange, Error, FormatLevel, KeyExpiry, Space, WritePrecondition};
 use raftstore::WallClockSource;
 use rand::Rng;
 use serde::{Deserialize, Serialize};
@@ -57,7 +57,7 @@ pub struct TokenStore {
 /// A newly issued token with its secret.
 pub(crate) struct IssuedToken {
     pub(crate) token: Token,
-    pub(crate) record: TokenRecord,
+    pub(crate) stored: StoredToken,
     /// The chosen logins of earlier secrets, in protocols for which the new one has none.
     pub(crate) ending_logins: Vec<SealedLogin>,
 }
@@ -124,11 +124,12 @@ impl TokenStore {
     pub(crate) async fn create_token(
         &self,
         name: &str,
-        grant: Grant,
+        rights: TokenRights,
         lasts: Option<Duration>,
         chosen: &[SealedLogin],
         deadline: Instant,
     ) -> Result<IssuedToken, Error> {
+        self.check_storable(&rights)?;
         self.ensure_space(SPACE, deadline).await?;
         if self.list(deadline).await?.len() >= TOKENS_MAX {
             return Err(Error::new(
@@ -137,10 +138,89 @@ impl TokenStore {
             ));
         }
         let token = fresh_token(name);
-        let record = self.new_token_record(&token, grant, lasts);
-        self.mark_secret_imported(&token, &record.grant, deadline).await?;
-        self.put_issued(&token, record.clone().into(), chosen, WritePrecondition::Absent, deadline).await?;
-        Ok(IssuedToken { token, record, ending_logins: Vec::new() })
+        self.mark_secret_imported(&token.digest(), rights.grant(), deadline).await?;
+        let mut stored = StoredToken::from(self.new_token_record(&token, rights.grant().clone(), lasts));
+        stored.set_rights(rights);
+        self.put_issued(&token, stored.clone(), chosen, WritePrecondition::Absent, deadline).await?;
+        Ok(IssuedToken { token, stored, ending_logins: Vec::new() })
+    }
+
+    /// Replaces a token's rights by what `edit` makes of them, and returns the result. If another request changes the token meanwhile,
+    /// it starts over, so it undoes no edit, rotation or revocation.
+    pub(crate) async fn edit_rights(
+        &self,
+        name: &str,
+        edit: &(dyn Fn(TokenRights) -> Result<TokenRights, String> + Sync),
+        deadline: Instant,
+    ) -> Result<TokenRights, Error> {
+        loop {
+            let (mut stored, unchanged) = self.read_token_record(name, deadline).await?;
+            let rights = edit(stored.rights()).map_err(|why| Error::new(Code::BadRequest, why))?;
+            self.check_storable(&rights)?;
+            let mut conditions = vec![(token_key(name), KeyCondition::Is(unchanged))];
+            if stored.record.grant.role == Role::Admin && rights.grant().role != Role::Admin {
+                conditions.push(self.other_admin_condition(name, deadline).await?);
+            }
+            for secret in &stored.record.secrets {
+                self.mark_secret_imported(&secret.sha256, rights.grant(), deadline).await?;
+            }
+            stored.set_rights(rights);
+            if self.replace_record(name, &stored, conditions, deadline).await? {
+                return Ok(stored.rights());
+            }
+        }
+    }
+
+    /// The condition that a token besides `name` remains an admin's, so that two admins cannot demote each other at once.
+    async fn other_admin_condition(
+        &self,
+        name: &str,
+        deadline: Instant,
+    ) -> Result<(QualifiedKey, KeyCondition), Error> {
+        let now_ms = self.majority_wall_clock_ms();
+        for (other, listed) in self.list(deadline).await? {
+            let TokenRecord { grant, secrets, .. } = &listed.record;
+            if other != name && grant.role == Role::Admin && secrets.iter().any(|it| it.is_good(now_ms)) {
+                match self.read_token_record(&other, deadline).await {
+                    Ok((current, unchanged)) if current.record.grant == *grant => {
+                        return Ok((token_key(&other), KeyCondition::Is(unchanged)));
+                    }
+                    Err(error) if error.code != Code::NotFound => return Err(error),
+                    _ => {}
+                }
+            }
+        }
+        Err(Error::new(
+            Code::BadRequest,
+            "this is the last admin's token: create another before you change its role",
+        ))
+    }
+
+    /// Returns whether the conditions held. Unlike a put, a transaction that replaces a record passes a full node.
+    async fn replace_record(
+        &self,
+        name: &str,
+        record: &StoredToken,
+        conditions: Vec<(QualifiedKey, KeyCondition)>,
+        deadline: Instant,
+    ) -> Result<bool, Error> {
+        let value = Bytes::from(serde_json::to_vec(record).expect("a record is JSON"));
+        let then = vec![KeyAction::Put(token_key(name), value, KeyExpiry::Forever)];
+        let write =
+            request::Operation::Transaction(Transaction { conditions, then, ..Transaction::default() });
+        let result: TransactionResult =
+            self.service.send_typed(Request::new(SPACE, deadline, random_request_id(), write)).await?;
+        Ok(result.held)
+    }
+
+    fn check_storable(&self, rights: &TokenRights) -> Result<(), Error> {
+        if !rights.scopes().is_empty() && self.service.level() < FormatLevel::TOKEN_SCOPES {
+            return Err(Error::new(
+                Code::BadRequest,
+                "scopes need a finished upgrade, see `flotilla upgrade`",
+            ));
+        }
+        Ok(())
     }
 
     /// Gives a token a new secret. The old one stays valid for `keeps`, so that clients can switch. The new one is valid for
@@ -154,7 +234,7 @@ impl TokenStore {
         deadline: Instant,
     ) -> Result<IssuedToken, Error> {
         loop {
-            let (mut stored, version) = self.read_token_record(name, deadline).await?;
+            let (mut stored, unchanged) = self.read_token_record(name, deadline).await?;
             let (token, now_ms) = (fresh_token(name), self.majority_wall_clock_ms());
             let is_ending = |old: &&SealedLogin| chosen.iter().all(|new| new.protocol != old.protocol);
             let ending_logins = stored.chosen_logins(now_ms).filter(is_ending).cloned().collect();
@@ -170,11 +250,9 @@ impl TokenStore {
             record.secrets.retain(|secret| secret.is_good(now_ms));
             record.secrets.push(new_stored_secret(&token, now_ms, lasts_ms));
             record.created_ms = now_ms;
-            self.mark_secret_imported(&token, &record.grant, deadline).await?;
-            let record = stored.record.clone();
-            match self.put_issued(&token, stored, chosen, WritePrecondition::Version(version), deadline).await
-            {
-                Ok(()) => return Ok(IssuedToken { token, record, ending_logins }),
+            self.mark_secret_imported(&token.digest(), &record.grant, deadline).await?;
+            match self.put_issued(&token, stored.clone(), chosen, unchanged, deadline).await {
+                Ok(()) => return Ok(IssuedToken { token, stored, ending_logins }),
                 // Another admin changed it in between.
                 Err(Error { code: Code::VersionMismatch { .. }, .. }) => {}
                 Err(error) => return Err(error),
@@ -220,16 +298,7 @@ impl TokenStore {
             Err(error) if error.code == Code::InsufficientStorage => error,
             result => return result,
         };
-        // Unlike a put, a transaction that replaces a record passes a full node.
-        let key: QualifiedKey = QualifiedKey { space: None, key: prefixed_key(TOKENS, &name) };
-        let value = Bytes::from(serde_json::to_vec(&record).expect("a record is JSON"));
-        let write = request::Operation::Transaction(Transaction {
-            then: vec![KeyAction::Put(key, value, KeyExpiry::Forever)],
-            ..Transaction::default()
-        });
-        let result: Result<TransactionResult, Error> =
-            self.service.send_typed(Request::new(SPACE, deadline, random_request_id(), write)).await;
-        result.map(drop).map_err(|_| refusal)
+        self.replace_record(&name, &record, Vec::new(), deadline).await.map(drop).map_err(|_| refusal)
     }
 
     /// Builds a token's name and record without storing them.
@@ -288,7 +357,7 @@ impl TokenStore {
     /// Marks a new admin secret as imported, so that a first-token file cannot restore it after it is revoked.
     async fn mark_secret_imported(
         &self,
-        token: &Token,
+        digest: &Digest,
         grant: &Grant,
         deadline: Instant,
     ) -> Result<(), Error> {
@@ -296,7 +365,7 @@ impl TokenStore {
             return Ok(());
         }
         let put = Operation::Put {
-            key: imported_marker_key(token),
+            key: digest_marker_key(digest),
             value: Bytes::new(),
             expect: WritePrecondition::Any,
         };
@@ -345,15 +414,19 @@ impl TokenStore {
         }
     }
 
+    /// A record, and the condition that it is unchanged. A version alone would also match a later token of the same name.
     async fn read_token_record(
         &self,
         name: &str,
         deadline: Instant,
-    ) -> Result<(StoredToken, Version), Error> {
+    ) -> Result<(StoredToken, WritePrecondition), Error> {
         match self.execute_operation(Operation::Get { key: prefixed_key(TOKENS, name) }, deadline).await? {
-            Reply::Value { value, version, .. } => {
+            Reply::Value { value, version, revision } => {
                 let why = |error| Error::new(Code::Internal, format!("malformed token record: {error}"));
-                Ok((serde_json::from_slice(&value).map_err(why)?, version))
+                Ok((
+                    serde_json::from_slice(&value).map_err(why)?,
+                    WritePrecondition::Exactly { version, revision },
+                ))
             }
             _ => Err(unexpected_reply_error()),
         }
@@ -429,8 +502,16 @@ pub(super) fn unexpected_reply_error() -> Error {
 
 /// The key that marks a secret as imported.
 pub fn imported_marker_key(token: &Token) -> Bytes {
-    let digest = serde_json::to_string(&token.digest()).expect("a digest is text");
+    digest_marker_key(&token.digest())
+}
+
+fn digest_marker_key(digest: &Digest) -> Bytes {
+    let digest = serde_json::to_string(digest).expect("a digest is text");
     prefixed_key(IMPORTED_PREFIX, digest.trim_matches('"'))
+}
+
+pub(super) fn token_key(name: &str) -> QualifiedKey {
+    QualifiedKey { space: None, key: prefixed_key(TOKENS, name) }
 }
 
 pub(super) fn prefixed_key(prefix: &str, name: &str) -> Bytes {

@@ -13,8 +13,11 @@ use crate::reach::{ServiceAdmission, TokenReach};
 use crate::record::TokenRecord;
 use crate::redaction::redact_audit_entry;
 use crate::s3_key::{S3Key, SigningKey, token_name_of};
+use crate::service_scope::{ServiceScope, endpoints_of};
 use crate::stored_token::{SecretLogins, StoredToken};
 use crate::token::Token;
+use crate::token_rights::TokenRights;
+use crate::token_role::AssignableTokenRole;
 use proto::{Code, Error, ErrorReason};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
@@ -131,7 +134,7 @@ impl Authenticator {
     /// Creates the authenticator of a node whose services use the token `own`, which may write all data.
     pub fn new(mode: TokenMode, own: Option<Token>) -> Self {
         let holder = |own: &Token| {
-            Arc::new(TokenHolder::new(own.name(), Grant::everything(Role::Write), own.digest()))
+            Arc::new(TokenHolder::new(own.name(), Grant::everything(Role::Write).into(), own.digest()))
         };
         let (deeds, written) = mpsc::channel(AUDIT_QUEUE_LENGTH_MAX);
         Self {
@@ -182,6 +185,24 @@ impl Authenticator {
         }
     }
 
+    /// As [`check_services`](Self::check_services), for any token.
+    ///
+    /// # Errors
+    /// A message that names the service and lists the existing ones.
+    pub fn check_rights(&self, rights: &TokenRights) -> Result<(), String> {
+        if !rights.scopes.is_empty() {
+            let names =
+                rights.scopes.iter().map(ServiceScope::service).filter(|name| endpoints_of(name).is_none());
+            let services = names.map(str::to_owned).collect();
+            return self.check_services(&Grant { services, ..Grant::everything(Role::Read) });
+        }
+        match rights.grant.token_role() {
+            AssignableTokenRole::Read | AssignableTokenRole::Write => self.check_services(&rights.grant),
+            // The services of the other roles are fixed.
+            _ => Ok(()),
+        }
+    }
+
     /// Sets the permission checks of this node's services. Only the first call counts.
     pub fn learn_service_admission(&self, admission: impl ServiceAdmission + 'static) {
         self.service_admission.get_or_init(|| Box::new(admission));
@@ -189,7 +210,16 @@ impl Authenticator {
 
     /// What a token with `grant` reaches, where `has_space` says which spaces exist.
     pub fn token_reach(&self, grant: &Grant, has_space: &dyn Fn(&str) -> bool) -> TokenReach {
-        TokenReach::new(grant, self.service_admission.get().map(|admission| &**admission), has_space)
+        self.reach_of_rights(&grant.clone().into(), has_space)
+    }
+
+    /// As [`token_reach`](Self::token_reach), for any token.
+    pub fn reach_of_rights(&self, rights: &TokenRights, has_space: &dyn Fn(&str) -> bool) -> TokenReach {
+        let admission = self.service_admission.get().map(|admission| &**admission);
+        match rights.scopes() {
+            [] => TokenReach::new(&rights.grant, admission, has_space),
+            _ => TokenReach::of_scopes(rights, admission, has_space),
+        }
     }
 
     /// The rate limits, which every protocol applies to the callers that it has identified.
@@ -320,7 +350,7 @@ impl Authenticator {
             TokenSecretTable { secrets: HashMap::new(), names_by_login_id: HashMap::new(), now_ms };
         for (name, stored) in tokens {
             let secrets = Vec::from_iter(stored.record.secrets.iter().map(|secret| TokenHolderWithExpiry {
-                holder: Arc::new(TokenHolder::new(&name, stored.record.grant.clone(), secret.sha256)),
+                holder: Arc::new(TokenHolder::new(&name, stored.rights(), secret.sha256)),
                 until_ms: secret.until_ms,
                 logins: stored.logins_of(secret).cloned(),
             }));
@@ -378,6 +408,13 @@ impl Authenticator {
         known.as_ref().is_some_and(|known| known.valid_holders(name).next().is_some())
     }
 
+    /// Whether no valid secret of the token of that name has other rights than these.
+    #[doc(hidden)]
+    pub fn enforces(&self, name: &str, rights: &TokenRights) -> bool {
+        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
+        known.as_ref().is_none_or(|known| known.valid_holders(name).all(|holder| holder.has_rights(rights)))
+    }
+
     /// Waits until `holds` returns true, and calls it again whenever the tokens change.
     pub async fn until(&self, holds: impl Fn(&Self) -> bool) {
         let mut changes = self.changes.subscribe();
@@ -389,7 +426,7 @@ impl Authenticator {
         }
     }
 
-    /// Whether the token of `caller` is still valid, with the same grant.
+    /// Whether the token of `caller` is still valid, with the same rights.
     pub fn still_knows(&self, caller: &Caller) -> bool {
         let Caller::Holder(holder) = caller else { return true };
         if self.own.as_ref().is_some_and(|(_, own)| own == holder) {
@@ -611,6 +648,22 @@ mod tests {
             authenticator.learn(both(role, &[(secret, None)]), 0);
             assert!(revoked.as_mut().now_or_never().is_some());
         }
+    }
+
+    /// An edit of a token's scopes ends its connections, and its secret then has the new rights.
+    #[test]
+    fn callers_are_notified_of_edited_scopes() {
+        let (app, authenticator) = (token("app", 1), Arc::new(Authenticator::new(TokenMode::Required, None)));
+        let connect = |scopes: &str| {
+            let mut stored = StoredToken::from(record(Role::Read, &[(&app, None)]));
+            stored.set_rights(crate::token_rights::scoped_rights(scopes).unwrap());
+            authenticator.learn_stored([("app".to_owned(), stored)], 0);
+            authenticator.identify(Some(&app.reveal())).unwrap()
+        };
+        let mut revoked = std::pin::pin!(authenticator.revoked(connect("redis:write")));
+        assert!(revoked.as_mut().now_or_never().is_none());
+        assert_eq!(connect("redis:write:3").redis_database(), Some(3));
+        assert!(revoked.as_mut().now_or_never().is_some());
     }
 
     /// Nodes do not load paused tokens, so the refusal of an unknown one names that cause too.

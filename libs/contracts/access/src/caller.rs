@@ -3,7 +3,10 @@
 use crate::forbidden_message::{describe_missing_role, describe_token_limits, display_key};
 use crate::grant::{CLUSTER, Grant};
 use crate::protected_spaces::METRICS_SPACE;
+use crate::scoped_resource::{ScopedResource, describe_scopes};
+use crate::service_scope::{KEYS, ServiceScope};
 use crate::token::Digest;
+use crate::token_rights::TokenRights;
 use crate::token_role::{AssignableTokenRole, ResourceAction};
 use crate::{NODE_PREFIX, SPACE, is_protected_space};
 use proto::{Code, Error, Right};
@@ -31,6 +34,8 @@ pub struct TokenHolder {
     /// [`Grant::token_role`] and [`Grant::limits`], decoded once.
     pub(crate) role: AssignableTokenRole,
     pub(crate) limits: Grant,
+    /// If there are any, they alone decide.
+    scopes: Vec<ServiceScope>,
     /// The digest of the secret that the caller presented.
     pub(crate) digest: Digest,
 }
@@ -75,6 +80,10 @@ impl Caller {
     /// As [`may`](Self::may).
     pub fn may_add_through(&self, service: &str) -> Result<(), Error> {
         match self {
+            Self::Holder(holder) if !holder.scopes.is_empty() => {
+                let describe = || format!("write to the service {service}");
+                holder.check_scopes(ResourceAction::Append, ScopedResource::Endpoint(service), &describe)
+            }
             Self::Holder(holder) if holder.role.is_add_only() => {
                 if holder.limits.covers_service(service) {
                     return Ok(());
@@ -86,14 +95,57 @@ impl Caller {
         }
     }
 
-    /// Whether the caller has the role `send` or `append`.
+    /// Whether the caller has no role but `send` or `append`. A service asks [`only_adds_through`](Self::only_adds_through).
     pub fn is_add_only(&self) -> bool {
-        matches!(self, Self::Holder(holder) if holder.role.is_add_only())
+        match self.scopes() {
+            [] => matches!(self, Self::Holder(holder) if holder.role.is_add_only()),
+            scopes => scopes.iter().all(|scope| scope.role().is_add_only()),
+        }
     }
 
-    /// A caller for trying what `grant` allows. No secret identifies it.
+    /// Whether the caller has the role `send` or `append` in `service`, which must then let it delete and overwrite nothing.
+    pub fn only_adds_through(&self, service: &str) -> bool {
+        self.is_add_only()
+            || self.scopes().iter().any(|scope| scope.role().is_add_only() && scope.opens(service))
+    }
+
+    /// The scopes of the caller's token; empty if it has one role instead.
+    pub fn scopes(&self) -> &[ServiceScope] {
+        match self {
+            Self::Holder(holder) => &holder.scopes,
+            Self::Nobody | Self::Anybody => &[],
+        }
+    }
+
+    /// The error for an `action`, such as "select the database 2", that is outside the token's limits.
+    #[doc(hidden)]
+    pub fn refusal(&self, action: &str) -> Error {
+        let Self::Holder(holder) = self else { return missing_token_error() };
+        match self.scopes() {
+            [] => holder.denial(action, &describe_token_limits(holder.role, &holder.limits)),
+            scopes => holder.denial(action, &describe_scopes(scopes)),
+        }
+    }
+
+    /// A caller for trying what `rights` allow. No secret identifies it.
+    #[doc(hidden)]
+    pub fn with_rights(name: &str, rights: TokenRights) -> Self {
+        Self::Holder(Arc::new(TokenHolder::new(name, rights, Digest([0; 32]))))
+    }
+
     pub(crate) fn with_grant(grant: Grant) -> Self {
-        Self::Holder(Arc::new(TokenHolder::new("t", grant, Digest([0; 32]))))
+        Self::with_rights("t", grant.into())
+    }
+
+    /// The verdict of the caller's scopes; `None` if it has none.
+    pub(crate) fn check_scopes(
+        &self,
+        action: ResourceAction,
+        resource: ScopedResource<'_>,
+        describe_action: &dyn Fn() -> String,
+    ) -> Option<Result<(), Error>> {
+        let Self::Holder(holder) = self else { return None };
+        (!holder.scopes.is_empty()).then(|| holder.check_scopes(action, resource, describe_action))
     }
 
     /// Refuses a caller who may not take a backup.
@@ -103,6 +155,9 @@ impl Caller {
     pub fn check_may_back_up(&self) -> Result<(), Error> {
         let Self::Holder(holder) = self else { return self.may(Right::Admin, PermissionTarget::Cluster) };
         match holder.role {
+            _ if !holder.scopes.is_empty() => {
+                Err(holder.denial("take a backup", "that needs the role backup or admin"))
+            }
             AssignableTokenRole::Backup => Ok(()),
             AssignableTokenRole::Admin => holder.check_permission(Right::Admin, PermissionTarget::Cluster),
             role => {
@@ -140,8 +195,23 @@ fn missing_token_error() -> Error {
 }
 
 impl TokenHolder {
-    pub(crate) fn new(token: &str, grant: Grant, digest: Digest) -> Self {
-        Self { token: token.into(), role: grant.token_role(), limits: grant.limits(), grant, digest }
+    pub(crate) fn new(token: &str, TokenRights { grant, scopes }: TokenRights, digest: Digest) -> Self {
+        Self { token: token.into(), role: grant.token_role(), limits: grant.limits(), grant, scopes, digest }
+    }
+
+    pub(crate) fn has_rights(&self, rights: &TokenRights) -> bool {
+        self.grant == rights.grant && self.scopes == rights.scopes
+    }
+
+    fn check_scopes(
+        &self,
+        action: ResourceAction,
+        resource: ScopedResource<'_>,
+        describe_action: &dyn Fn() -> String,
+    ) -> Result<(), Error> {
+        resource
+            .check(&self.token, &self.scopes, action)
+            .map_err(|reason| self.denial(&describe_action(), &reason))
     }
 
     pub(crate) fn denial(&self, action: &str, reason: &str) -> Error {
@@ -167,6 +237,21 @@ impl TokenHolder {
 
     fn check_permission(&self, needs: Right, what: PermissionTarget<'_>) -> Result<(), Error> {
         let required = ResourceAction::from(self.effective_required_right(needs, what));
+        if !self.scopes.is_empty() {
+            let resource = match what {
+                PermissionTarget::Anything if needs == Right::Read => return Ok(()),
+                PermissionTarget::Anything => ScopedResource::SomeKeys(None),
+                PermissionTarget::Key(space, key) | PermissionTarget::Keys(space, key) => {
+                    ScopedResource::Keys(space, key)
+                }
+                PermissionTarget::KeyAnywhere(key) => ScopedResource::KeyAnywhere(key),
+                PermissionTarget::SomeKeys(space) => ScopedResource::SomeKeys(Some(space)),
+                PermissionTarget::AllKeys => ScopedResource::Whole(KEYS),
+                PermissionTarget::Service(name) => ScopedResource::Endpoint(name),
+                PermissionTarget::Cluster => ScopedResource::Whole(CLUSTER),
+            };
+            return self.check_scopes(required, resource, &|| describe_action(needs, what));
+        }
         let has_role = match what {
             PermissionTarget::Anything if needs == Right::Read => true,
             PermissionTarget::Anything | PermissionTarget::Service(_) => self.role.allows(required),
@@ -197,12 +282,21 @@ impl TokenHolder {
     }
 }
 
+pub(crate) fn describe_right(needs: Right) -> &'static str {
+    match needs {
+        Right::Read => "read",
+        Right::Write => "write",
+        Right::Admin => "administer",
+    }
+}
+
 /// Describes the rejected action. A key is prefixed by its space, as in `--keys`.
 fn describe_action(needs: Right, what: PermissionTarget<'_>) -> String {
-    let (verb, on_service) = match needs {
-        Right::Read => ("read", "read from"),
-        Right::Write => ("write", "write to"),
-        Right::Admin => ("administer", "administer"),
+    let verb = describe_right(needs);
+    let on_service = match needs {
+        Right::Read => "read from",
+        Right::Write => "write to",
+        Right::Admin => verb,
     };
     match what {
         PermissionTarget::Anything => verb.to_owned(),
@@ -326,7 +420,7 @@ mod tests {
     fn configuration_is_written_by_admins_and_nodes() {
         let digest = Token::new("node-1", [0; SECRET_BYTES]).digest();
         let grant = Grant::everything(Role::Write);
-        let node = Caller::Holder(Arc::new(TokenHolder::new("node-1", grant, digest)));
+        let node = Caller::Holder(Arc::new(TokenHolder::new("node-1", grant.into(), digest)));
         for space in ["balancer", "flotilla-clock"] {
             for what in [
                 PermissionTarget::Key(space, b"k"),

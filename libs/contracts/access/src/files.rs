@@ -6,6 +6,7 @@
 use crate::caller::Caller;
 use crate::forbidden_message::display_key;
 use crate::resource_scope::FILES;
+use crate::scoped_resource::ScopedResource;
 use crate::token_role::ResourceAction;
 use proto::{Error, Right};
 
@@ -35,8 +36,9 @@ impl Caller {
             let (scope_bucket, prefix) = split_path(scope);
             scope_bucket == bucket && key.starts_with(prefix)
         };
-        FILES
-            .check(self, action, covers, || format!("{verb} {}/{}", FILES.name, display_key(path.as_bytes())))
+        FILES.check(self, action, ScopedResource::Files(bucket, key), covers, || {
+            format!("{verb} {}/{}", FILES.name, display_key(path.as_bytes()))
+        })
     }
 
     /// Checks that the caller may read some files of `bucket`, and may therefore know that it exists.
@@ -47,6 +49,7 @@ impl Caller {
         FILES.check(
             self,
             ResourceAction::Read,
+            ScopedResource::SomeFiles(bucket),
             |scope| split_path(scope).0 == bucket,
             || format!("see the bucket {}", display_key(bucket.as_bytes())),
         )

@@ -4,7 +4,8 @@
 //! # Vocabulary
 //! A **token** has a public name and a secret. The cluster stores a **record** of each token: its **grant** and a digest of
 //! its secret. A **caller** is the sender of a request, identified by its token. A **chosen login** is an id and a secret
-//! from another system that stand for a token.
+//! from another system that stand for a token. In place of a grant, a token may have **scopes**: each gives it a role for some
+//! resources of one service.
 //!
 //! ```text
 //!   a request with a token ──▶ Authenticator ── by its name, then by its secret's digest ──▶ Caller
@@ -33,6 +34,7 @@ mod forbidden_message;
 mod grant;
 mod http_token;
 mod login;
+mod named_resources;
 mod protected_spaces;
 mod quota;
 mod rate_limiter;
@@ -42,10 +44,13 @@ mod redaction;
 mod resource_scope;
 mod role_grant;
 mod s3_key;
+mod scoped_resource;
 mod scram;
+mod service_scope;
 mod stored_token;
 mod task_claim;
 mod token;
+mod token_rights;
 mod token_role;
 mod topic_scope;
 mod topics;
@@ -76,10 +81,12 @@ pub use redaction::{redact_audit_entry, redact_secrets};
 pub use resource_scope::{RESOURCE_SCOPES, ResourceScope};
 pub use s3_key::{S3Key, SIGNING_SPACE, SigningKey};
 pub use scram::{SCRAM_ITERATIONS, ScramHash, scram_salt};
+pub use service_scope::ServiceScope;
 pub use stored_token::StoredToken;
 #[doc(hidden)]
 pub use task_claim::{TASK_CLAIM_PREFIX, is_task_claim, task_claim};
 pub use token::{Digest, NODE_PREFIX, SECRET_BYTES, Token, is_token_name};
+pub use token_rights::TokenRights;
 pub use token_role::AssignableTokenRole;
 pub use topic_scope::TopicScope;
 

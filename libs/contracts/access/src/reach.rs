@@ -4,6 +4,8 @@ use crate::caller::{Caller, PermissionTarget};
 use crate::grant::{ALL, CLUSTER, Grant, KeyScope, TOPIC_KEYS_SPACE, TOPICS_SCOPE};
 use crate::resource_scope::{FILES, ResourceScope, TOPICS};
 use crate::s3_key::SIGNING_SPACE;
+use crate::service_scope::{KEYS, ServiceScope};
+use crate::token_rights::TokenRights;
 use crate::token_role::AssignableTokenRole;
 use crate::topics::OFFSETS_SCOPE_PREFIX;
 use proto::Right;
@@ -40,6 +42,8 @@ pub struct TokenReach {
     pub topics: Vec<String>,
     /// Where it reaches less or more than its limits suggest.
     pub warnings: Vec<String>,
+    /// Its scopes. If it has any, `role` does not apply, and `keys`, `files` and `topics` hold their names.
+    pub scopes: Vec<ServiceScope>,
 }
 
 impl TokenReach {
@@ -60,7 +64,69 @@ impl TokenReach {
         if keys.is_empty() && services.is_empty() {
             probe.warnings.push("this token reaches nothing".to_owned());
         }
-        Self { role: grant.token_role(), keys, services, files, topics, warnings: probe.warnings }
+        if services.iter().any(|service| service == "redis")
+            && probe.caller.redis_channel_scope().is_limited()
+        {
+            probe.warnings.push(
+                "--keys topics/… also limits Redis channels, so Celery, Socket.IO and others fail with NOPERM; \
+                 to limit each service on its own, use --scope"
+                    .to_owned(),
+            );
+        }
+        Self {
+            role: grant.token_role(),
+            keys,
+            services,
+            files,
+            topics,
+            warnings: probe.warnings,
+            scopes: Vec::new(),
+        }
+    }
+
+    /// As [`new`](Self::new), for a token with scopes.
+    pub(crate) fn of_scopes(
+        rights: &TokenRights,
+        admission: Option<&dyn ServiceAdmission>,
+        has_space: &dyn Fn(&str) -> bool,
+    ) -> Self {
+        let (caller, scopes) = (Caller::with_rights("t", rights.clone()), rights.scopes.clone());
+        let (mut services, mut warnings) = (Vec::<String>::new(), Vec::new());
+        for scope in &scopes {
+            warnings
+                .extend(name_flaw(scope, &caller, has_space).map(|flaw| format!("--scope {scope} {flaw}")));
+            for name in scope.endpoints() {
+                match admission.filter(|_| name != CLUSTER).map(|it| it.check_service(name, &caller)) {
+                    Some(Err(lack)) => {
+                        warnings.push(format!("--scope {scope} has no effect in {name}: {lack}"))
+                    }
+                    _ if services.iter().any(|listed| listed == name) => {}
+                    _ => services.push(name.to_owned()),
+                }
+            }
+        }
+        let [keys, files, topics] = [KEYS, FILES.name, TOPICS.name].map(|service| {
+            Vec::from_iter(scopes.iter().filter(|it| it.service() == service).map(|it| it.name().to_owned()))
+        });
+        Self { role: rights.grant.token_role(), keys, services, files, topics, warnings, scopes }
+    }
+}
+
+/// Where a scope reaches less or more than its name suggests.
+fn name_flaw(scope: &ServiceScope, caller: &Caller, has_space: &dyn Fn(&str) -> bool) -> Option<String> {
+    let name = scope.name();
+    let space = name.split_once('/').map_or(name, |(space, _)| space);
+    let needs = if scope.role() == AssignableTokenRole::Write { Right::Write } else { Right::Read };
+    if let Some(prefix) = space.strip_suffix('*') {
+        prefix.ends_with(char::is_alphanumeric).then(|| format!("also reaches {prefix}2 and {prefix}-x"))
+    } else if name.ends_with(['.', '>']) {
+        Some("names one resource: a prefix ends in *".to_owned())
+    } else if scope.service() != KEYS {
+        None
+    } else if space == SIGNING_SPACE || caller.may(needs, PermissionTarget::SomeKeys(space)).is_err() {
+        Some(format!("cannot {}: the space is protected", scope.role()))
+    } else {
+        (!has_space(space)).then(|| format!("reaches nothing until the space {space} exists"))
     }
 }
 
@@ -218,6 +284,21 @@ mod tests {
         }
     }
 
+    /// The reach of scopes lists their endpoints once, and warns only of a misleading name.
+    #[test]
+    fn scopes_have_a_reach() {
+        let reach = |scopes: &str| {
+            let rights = crate::token_rights::scoped_rights(scopes).unwrap();
+            TokenReach::of_scopes(&rights, None, &|space| space == "app")
+        };
+        let TokenReach { services, topics, warnings, .. } =
+            reach("keys:write:app topics:write:a.* topics:read:b logs:send");
+        assert_eq!([services, topics, warnings].map(|it| it.join(" ")), ["topics kafka logs", "a.* b", ""]);
+        for scope in ["files:read:shop*", "topics:read:shop.", "keys:read:access", "keys:read:other/a*"] {
+            assert_eq!(reach(scope).warnings.len(), 1, "{scope}");
+        }
+    }
+
     /// A token that reaches less or more than its limits suggest gets a warning, and no other does.
     #[test]
     fn surprises_get_a_warning() {
@@ -236,6 +317,7 @@ mod tests {
             ("write | app | consul", "does not limit --service consul"),
             ("write | registry/web | registry", "does not limit --service registry"),
             ("read | access |", "has no effect: the space is protected"),
+            ("write | topics/shop. | kafka redis", "also limits Redis channels"),
             ("write | balancer |", "only reads"),
             ("read | users/ |", "until the space users exists"),
         ] {
@@ -249,7 +331,6 @@ mod tests {
             "write | | files",
             "write | files/app files/app-secrets | s3",
             "write | app | web",
-            "write | topics/a | redis",
             "write | * | pubsub",
             "write | topics | pubsub",
             "write | topics/a | kafka",

@@ -3,6 +3,7 @@
 use crate::caller::{Caller, PermissionTarget};
 use crate::forbidden_message::{describe_missing_role, describe_token_limits};
 use crate::grant::{Grant, KeyScope, Role, TOPICS_SCOPE};
+use crate::scoped_resource::ScopedResource;
 use crate::token_role::ResourceAction;
 use proto::{Error, Right};
 
@@ -53,14 +54,18 @@ impl ResourceScope {
     }
 
     /// Checks that the caller's role allows `action`, and that the caller reaches all resources or has a scope whose prefix
-    /// `covers` accepts.
+    /// `covers` accepts. A token with scopes per service needs one for `resource`.
     pub(crate) fn check(
         &self,
         caller: &Caller,
         action: ResourceAction,
+        resource: ScopedResource<'_>,
         covers: impl Fn(&str) -> bool,
-        describe_action: impl FnOnce() -> String,
+        describe_action: impl Fn() -> String,
     ) -> Result<(), Error> {
+        if let Some(verdict) = caller.check_scopes(action, resource, &describe_action) {
+            return verdict;
+        }
         let Caller::Holder(holder) = caller else {
             return caller.may(Right::Read, PermissionTarget::Anything);
         };

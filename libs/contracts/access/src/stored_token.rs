@@ -1,13 +1,15 @@
 //! A token's record together with the logins of its secrets.
 //!
-//! Both are one JSON value, so they are written, revoked, backed up and restored together. Without logins it is a plain
-//! [`TokenRecord`]. Logins belong to format level 4: an earlier build refuses a record that has them.
+//! Both are one JSON value, so they are written, revoked, backed up and restored together. Without logins and scopes it is a plain
+//! [`TokenRecord`]. Logins belong to format level 4, and scopes to level 5: an earlier build refuses a record that has them.
 
 use crate::grant::Grant;
 use crate::login::SealedLogin;
 use crate::record::{StoredSecret, TokenRecord};
 use crate::scram::derive_verifiers;
+use crate::service_scope::ServiceScope;
 use crate::token::{Digest, Token};
+use crate::token_rights::TokenRights;
 use common::hex;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -19,6 +21,7 @@ pub struct StoredToken {
     /// Its grant and secrets.
     pub record: TokenRecord,
     logins: Vec<SecretLogins>,
+    scopes: Vec<ServiceScope>,
 }
 
 /// The other ways to prove one secret of a token. They are valid as long as that secret.
@@ -41,9 +44,26 @@ struct StoredTokenJson {
     created_ms: u64,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     logins: Vec<SecretLogins>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    scopes: Vec<ServiceScope>,
 }
 
 impl StoredToken {
+    /// What the token allows.
+    pub fn rights(&self) -> TokenRights {
+        TokenRights { grant: self.record.grant.clone(), scopes: self.scopes.clone() }
+    }
+
+    /// Replaces what the token allows, and keeps its secrets and logins.
+    pub fn set_rights(&mut self, rights: TokenRights) {
+        (self.record.grant, self.scopes) = (rights.grant, rights.scopes);
+    }
+
+    /// The token's scopes; empty if it has one role instead.
+    pub fn scopes(&self) -> &[ServiceScope] {
+        &self.scopes
+    }
+
     /// Gives the record's secret `token` SCRAM verifiers and the `chosen` logins. Drops the logins of removed secrets.
     pub fn add_logins(&mut self, token: &Token, chosen: &[SealedLogin]) {
         let secrets = &self.record.secrets;
@@ -65,19 +85,19 @@ impl StoredToken {
 
 impl From<TokenRecord> for StoredToken {
     fn from(record: TokenRecord) -> Self {
-        Self { record, logins: Vec::new() }
+        Self { record, logins: Vec::new(), scopes: Vec::new() }
     }
 }
 
 impl From<StoredTokenJson> for StoredToken {
-    fn from(StoredTokenJson { grant, secrets, created_ms, logins }: StoredTokenJson) -> Self {
-        Self { record: TokenRecord { grant, secrets, created_ms }, logins }
+    fn from(StoredTokenJson { grant, secrets, created_ms, logins, scopes }: StoredTokenJson) -> Self {
+        Self { record: TokenRecord { grant, secrets, created_ms }, logins, scopes }
     }
 }
 
 impl From<StoredToken> for StoredTokenJson {
-    fn from(StoredToken { record, logins }: StoredToken) -> Self {
-        Self { grant: record.grant, secrets: record.secrets, created_ms: record.created_ms, logins }
+    fn from(StoredToken { record, logins, scopes }: StoredToken) -> Self {
+        Self { grant: record.grant, secrets: record.secrets, created_ms: record.created_ms, logins, scopes }
     }
 }
 
@@ -90,6 +110,17 @@ impl fmt::Debug for SecretLogins {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The layout of scopes is stable. A build without them refuses the record, and this one refuses a scope that it cannot enforce.
+    #[test]
+    fn golden_scoped_token() {
+        let golden = r#"{"grant":{"role":"read","services":["role:scoped"]},"secrets":[],"created_ms":7,"scopes":["redis:write:3","logs:send"]}"#;
+        let stored: StoredToken = serde_json::from_str(golden).unwrap();
+        assert_eq!(Ok(stored.rights()), crate::token_rights::scoped_rights("redis:write:3 logs:send"));
+        assert_eq!(serde_json::to_string(&stored).unwrap(), golden);
+        assert!(serde_json::from_str::<TokenRecord>(golden).is_err());
+        assert!(serde_json::from_str::<StoredToken>(&golden.replace("logs:send", "logs:send:shop")).is_err());
+    }
 
     /// A plain record keeps its bytes, the layout of logins is stable, and an unknown field is rejected.
     #[test]

@@ -2,39 +2,85 @@
 
 use crate::caller::Caller;
 use crate::grant::TOPICS_SCOPE;
+use crate::service_scope::CHANNELS;
+use crate::token_role::ResourceAction;
 use std::sync::Arc;
 
-/// The topics to which a token's `--keys topics/…` limit it; by default all. It says nothing about roles or services.
+/// The topics to which a token's `--keys topics/…` or scopes for channels limit it; by default all. It says nothing about roles or services.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub struct TopicScope {
-    prefixes: Option<Arc<[String]>>,
+    patterns: Option<Arc<[TopicPattern]>>,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum TopicPattern {
+    /// What follows `--keys topics/`.
+    KeyPrefix(String),
+    Prefix(String),
+    Exact(String),
+}
+
+impl TopicPattern {
+    fn matches(&self, topic: &[u8]) -> bool {
+        match self {
+            Self::KeyPrefix(prefix) => prefix_reaches(prefix, topic),
+            Self::Prefix(prefix) => topic.starts_with(prefix.as_bytes()),
+            Self::Exact(name) => topic == name.as_bytes(),
+        }
+    }
 }
 
 impl TopicScope {
     /// Whether some topics are outside it.
     pub fn is_limited(&self) -> bool {
-        self.prefixes.is_some()
+        self.patterns.is_some()
     }
 
     /// Whether it includes a topic.
     pub fn contains(&self, topic: &[u8]) -> bool {
-        self.prefixes.as_ref().is_none_or(|all| all.iter().any(|prefix| prefix_reaches(prefix, topic)))
+        self.patterns.as_ref().is_none_or(|all| all.iter().any(|pattern| pattern.matches(topic)))
     }
 }
 
 impl Caller {
     /// The caller's topic scopes. Check its permission for the service first.
     pub fn topic_scope(&self) -> TopicScope {
-        let prefixes = match self {
+        let patterns = match self {
+            _ if !self.scopes().is_empty() => self.readable_channels(),
             Self::Nobody => Some(Arc::default()),
             Self::Holder(holder) if !holder.limits.covers_key_prefix(TOPICS_SCOPE, b"") => {
-                let prefixes: Vec<_> = holder.limits.prefixes_in(TOPICS_SCOPE).map(str::to_owned).collect();
+                let prefixes: Vec<_> = holder
+                    .limits
+                    .prefixes_in(TOPICS_SCOPE)
+                    .map(str::to_owned)
+                    .map(TopicPattern::KeyPrefix)
+                    .collect();
                 (!prefixes.is_empty()).then(|| prefixes.into())
             }
             Self::Holder(_) | Self::Anybody => None,
         };
-        TopicScope { prefixes }
+        TopicScope { patterns }
+    }
+
+    /// The Redis channels that the caller may use. A scope for Redis includes its channels, whatever other scopes the token has.
+    pub fn redis_channel_scope(&self) -> TopicScope {
+        if self.scopes().is_empty() { self.topic_scope() } else { TopicScope::default() }
+    }
+
+    /// `None` if a scope covers them all.
+    fn readable_channels(&self) -> Option<Arc<[TopicPattern]>> {
+        let mut patterns = Vec::new();
+        for scope in self.scopes() {
+            if scope.service() == CHANNELS && scope.role().allows(ResourceAction::Read) {
+                patterns.push(match scope.name().strip_suffix('*') {
+                    Some("") => return None,
+                    Some(prefix) => TopicPattern::Prefix(prefix.to_owned()),
+                    None => TopicPattern::Exact(scope.name().to_owned()),
+                });
+            }
+        }
+        Some(patterns.into())
     }
 }
 

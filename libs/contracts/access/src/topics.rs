@@ -9,6 +9,7 @@ use crate::caller::Caller;
 use crate::forbidden_message::display_key;
 use crate::grant::TOPICS_SCOPE;
 use crate::resource_scope::TOPICS;
+use crate::scoped_resource::ScopedResource;
 use crate::token_role::ResourceAction;
 use crate::topic_scope::prefix_reaches;
 use proto::{Error, Right};
@@ -58,7 +59,32 @@ impl Caller {
         self.check_topic(ResourceAction::See, name)
     }
 
+    /// Checks that the caller has the right `needs` for the live messages of a topic. Only scopes tell those from its records.
+    ///
+    /// # Errors
+    /// As [`may`](Self::may).
+    pub fn may_access_channel(&self, needs: Right, name: &str) -> Result<(), Error> {
+        self.check_messages(needs.into(), ScopedResource::Channel(name), name)
+    }
+
+    /// Checks that the caller may send a live message to a topic.
+    ///
+    /// # Errors
+    /// As [`may`](Self::may).
+    pub fn may_publish_to_channel(&self, name: &str) -> Result<(), Error> {
+        self.check_messages(ResourceAction::Append, ScopedResource::Channel(name), name)
+    }
+
     fn check_topic(&self, action: ResourceAction, name: &str) -> Result<(), Error> {
+        self.check_messages(action, ScopedResource::Topic(name), name)
+    }
+
+    fn check_messages(
+        &self,
+        action: ResourceAction,
+        resource: ScopedResource<'_>,
+        name: &str,
+    ) -> Result<(), Error> {
         let verb = match action {
             ResourceAction::See => "see",
             ResourceAction::Read => "read",
@@ -69,6 +95,7 @@ impl Caller {
         TOPICS.check(
             self,
             action,
+            resource,
             |prefix| prefix_reaches(prefix, name.as_bytes()),
             || format!("{verb} the topic {}", display_key(name.as_bytes())),
         )

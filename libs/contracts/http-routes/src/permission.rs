@@ -73,7 +73,9 @@ impl RoutePermission {
                 caller.may(right, PermissionTarget::Service(name))?;
                 if reaches_all_keys { caller.may(right, PermissionTarget::AllKeys) } else { Ok(()) }
             }
-            Self::ServiceOrAddOnly { name, .. } if caller.is_add_only() => caller.may_add_through(name),
+            Self::ServiceOrAddOnly { name, .. } if caller.only_adds_through(name) => {
+                caller.may_add_through(name)
+            }
             Self::ServiceOrAddOnly { name, right } => caller.may(right, PermissionTarget::Service(name)),
         }
     }

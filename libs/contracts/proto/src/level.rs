@@ -96,6 +96,9 @@ impl FormatLevel {
     /// The keys in which a full cluster keeps its newest samples, and the time of its last refusal.
     pub const TELEMETRY_OVERFLOW: Self = Self(5);
 
+    /// Tokens with scopes per service, which a node of level 4 refuses.
+    pub const TOKEN_SCOPES: Self = Self(5);
+
     /// The highest that this build reads.
     pub const LATEST: Self = Self::FILE_IDS;
 }

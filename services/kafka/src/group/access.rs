@@ -37,7 +37,7 @@ pub(crate) fn authorize_consumer(caller: &Caller) -> Result<(), ErrorCode> {
 
 /// Refuses a token that never deletes.
 pub(super) fn authorize_deletion(caller: &Caller) -> Result<(), ErrorCode> {
-    if caller.is_add_only() { Err(ErrorCode::GroupAuthorizationFailed) } else { Ok(()) }
+    if caller.only_adds_through("kafka") { Err(ErrorCode::GroupAuthorizationFailed) } else { Ok(()) }
 }
 
 pub(super) fn authorize_group<'a>(

@@ -8,8 +8,6 @@ use super::machine::TransactionRejection;
 use crate::codec::message;
 use crate::context::{RequestContext, TopicClientRole};
 use crate::error_code::ErrorCode;
-use access::PermissionTarget;
-use service_host::Right;
 use service_partitions::{Error as LogError, Partition, Producer};
 
 /// Kafka's default for `transaction.max.timeout.ms`.
@@ -73,9 +71,7 @@ async fn init_producer(
     };
     let Some(id) = &request.transactional_id else {
         // Each id is recorded for a while.
-        if !context.caller.is_add_only()
-            && context.caller.may(Right::Write, PermissionTarget::Anything).is_err()
-        {
+        if context.caller.may_add_through("kafka").is_err() {
             return Err(ErrorCode::ClusterAuthorizationFailed);
         }
         // As in Kafka, a producer that is only idempotent always gets a new id.
@@ -155,8 +151,11 @@ pub(super) fn coordinator<'a>(
     context
         .authorize_use(TopicClientRole::Producer, id)
         .map_err(|_| ErrorCode::TransactionalIdAuthorizationFailed)?;
-    let id =
-        if context.caller.is_add_only() { format!("{id}@{}", context.caller.name()) } else { id.to_owned() };
+    let id = if context.caller.only_adds_through("kafka") {
+        format!("{id}@{}", context.caller.name())
+    } else {
+        id.to_owned()
+    };
     Ok(TransactionCoordinator::new(&context.broker, id))
 }
 

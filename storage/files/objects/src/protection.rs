@@ -58,7 +58,7 @@ impl Objects {
     /// # Errors
     /// [`Error::NoSuchUpload`]; [`Error::Store`] with `Forbidden`.
     pub async fn check_upload_owner(&self, upload: &Upload) -> Result<(), Error> {
-        if !self.caller.is_add_only() {
+        if !self.caller.only_adds_through("files") {
             return Ok(());
         }
         let owner = self.client.get(keys::upload_owner(upload.id)).await?;

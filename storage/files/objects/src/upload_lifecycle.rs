@@ -49,7 +49,7 @@ impl Objects {
                 let entry = proto::encode(&UploadIndexRecord { id, kind, created_ms });
                 transaction = transaction.put(keys::upload_index(&request.path, id), entry);
             }
-            if self.caller.is_add_only() {
+            if self.caller.only_adds_through("files") {
                 transaction = transaction.put(keys::upload_owner(id), self.caller.name());
             }
             if self.commit_put(transaction, &key, &proto::encode(&record)).await? {

@@ -18,7 +18,7 @@ pub(crate) enum DedupScope {
 
 impl DedupScope {
     pub(crate) fn of(caller: &Caller) -> Self {
-        if caller.is_add_only() {
+        if caller.only_adds_through("topics") {
             Self::Token(stable_hash(caller.name().as_bytes(), 0))
         } else {
             Self::Shared

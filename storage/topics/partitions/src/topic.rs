@@ -47,7 +47,7 @@ impl Topic {
     /// others append later.
     pub fn authorize_config(caller: &Caller, config: &TopicConfig) -> Result<(), proto::Error> {
         let kept_ms = |config: &TopicConfig| config.retention_ms().unwrap_or(u64::MAX);
-        if caller.is_add_only()
+        if caller.only_adds_through("topics")
             && (config.compacts()
                 || config.retention_bytes().is_some()
                 || kept_ms(config) < kept_ms(&TopicConfig::default()))
@@ -62,7 +62,7 @@ impl Topic {
     /// write.
     pub fn authorize_append(&self, caller: &Caller) -> Result<(), proto::Error> {
         caller.may_append_to_topic(&self.name)?;
-        if !caller.is_add_only() || !self.config.compacts() {
+        if !caller.only_adds_through("topics") || !self.config.compacts() {
             return Ok(());
         }
         caller.may_access_topic(Right::Write, &self.name).map_err(|error| {

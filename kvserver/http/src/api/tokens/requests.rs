@@ -1,10 +1,10 @@
-//! The bodies of the requests that issue a secret. They may hold chosen secrets, so none has `Debug`.
+//! The bodies of the requests that issue a secret or edit a token. They may hold chosen secrets, so none has `Debug`.
 
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::json_integer::deserialize_optional_integer;
 use crate::tokens::TokenStore;
-use access::{AssignableTokenRole, LoginProtocol, SealedLogin};
+use access::{AssignableTokenRole, Grant, LoginProtocol, SealedLogin, ServiceScope, TokenRights};
 use http_routes::Problem;
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -22,19 +22,117 @@ pub(super) struct CreateTokenRequest {
     pub(super) name: String,
     /// What it allows. `backup` takes no keys or services. `send` only adds log lines, samples and records; `append` reads
     /// and adds files and records, and never deletes or overwrites.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("enum" = ["read", "write", "admin", "backup", "send", "append"]), with = "String")]
-    pub(super) role: AssignableTokenRole,
+    pub(super) role: Option<AssignableTokenRole>,
     /// The keys that it covers: `space`, `space/prefix`, or `*`. Without keys and services, it covers everything.
     #[serde(default)]
     pub(super) keys: Vec<String>,
     /// The services that it covers; `cluster` means the cluster's own information.
     #[serde(default)]
     pub(super) services: Vec<String>,
+    /// In place of a role, keys and services: `SERVICE:ROLE` or `SERVICE:ROLE:NAME`, such as `topics:write:shop.*`.
+    #[serde(default)]
+    pub(super) scopes: Vec<String>,
     /// Its lifetime in milliseconds; no expiry if null or omitted.
     #[serde(default, deserialize_with = "deserialize_optional_integer")]
     pub(super) lasts_ms: Option<u64>,
     /// Existing credentials that stand for the token.
     pub(super) logins: Option<ChosenLogins>,
+}
+
+/// A change of a token's rights: a new role with its limits, new scopes, or scopes to add and remove.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "TokenEdit")]
+pub(super) struct EditTokenRequest {
+    /// Replaces all rights, together with `keys` and `services`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("enum" = ["read", "write", "admin", "backup", "send", "append"]), with = "String")]
+    role: Option<AssignableTokenRole>,
+    /// The keys that the role covers. Without keys and services, it covers everything.
+    #[serde(default)]
+    keys: Vec<String>,
+    /// The services that the role covers.
+    #[serde(default)]
+    services: Vec<String>,
+    /// Replaces all rights.
+    #[serde(default)]
+    scopes: Vec<String>,
+    /// Scopes to add to those of the token.
+    #[serde(default)]
+    add_scopes: Vec<String>,
+    /// Scopes to remove, which the token must have.
+    #[serde(default)]
+    remove_scopes: Vec<String>,
+}
+
+impl EditTokenRequest {
+    /// The edit for the audit log, in command-line syntax.
+    pub(super) fn format_flags(&self) -> String {
+        let mut flags = self.role.map_or_else(String::new, |role| format!(" --role {role}"));
+        for (flag, values) in [
+            ("keys", &self.keys),
+            ("service", &self.services),
+            ("scope", &self.scopes),
+            ("remove-scope", &self.remove_scopes),
+            ("add-scope", &self.add_scopes),
+        ] {
+            flags.extend(values.iter().map(|value| format!(" --{flag} {value}")));
+        }
+        flags
+    }
+
+    /// The rights that this edit makes of the `current` ones.
+    pub(super) fn apply(&self, current: TokenRights) -> Result<TokenRights, String> {
+        let Self { role, keys, services, scopes, add_scopes, remove_scopes } = self;
+        if add_scopes.is_empty() && remove_scopes.is_empty() {
+            return parse_rights(*role, keys, services, scopes);
+        }
+        if role.is_some() || keys.len() + services.len() + scopes.len() > 0 {
+            return Err("an edit either replaces all rights, or adds and removes scopes".to_owned());
+        }
+        let mut scopes = current.scopes().to_vec();
+        if scopes.is_empty() {
+            return Err(format!(
+                "the token has no scopes, so name all that it needs with --scope; it has {current}"
+            ));
+        }
+        for removed in parse_scopes(remove_scopes)? {
+            // Otherwise a typing error would leave the right in place unnoticed.
+            if !current.scopes().contains(&removed) {
+                return Err(format!("the token has no scope {removed}; it has {current}"));
+            }
+            scopes.retain(|scope| *scope != removed);
+        }
+        scopes.extend(parse_scopes(add_scopes)?);
+        TokenRights::scoped(scopes)
+    }
+}
+
+pub(super) fn parse_rights(
+    role: Option<AssignableTokenRole>,
+    keys: &[String],
+    services: &[String],
+    scopes: &[String],
+) -> Result<TokenRights, String> {
+    match role {
+        Some(role) if scopes.is_empty() => {
+            let keys = keys.iter().map(|keys| keys.parse()).collect::<Result<_, String>>()?;
+            let grant = Grant::new(role, keys, services.to_vec())?;
+            // The tags that store other roles are no services.
+            if grant.token_role() != role {
+                return Err(format!("there is no service {}", services.join(", ")));
+            }
+            Ok(grant.into())
+        }
+        None if keys.is_empty() && services.is_empty() => TokenRights::scoped(parse_scopes(scopes)?),
+        _ => Err("a token has either a role, which keys and services may limit, or scopes".to_owned()),
+    }
+}
+
+fn parse_scopes(scopes: &[String]) -> Result<Vec<ServiceScope>, String> {
+    scopes.iter().map(|scope| scope.parse()).collect()
 }
 
 /// Existing credentials that stand for a token's new secret, and end with it.
