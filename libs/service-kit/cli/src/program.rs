@@ -82,9 +82,23 @@ impl SupervisedProcess {
         variables: &[(&str, String)],
         daemons: DaemonizedChildPolicy,
     ) -> Result<Self, Failure> {
+        Self::start_program_without(command, variables, &[], daemons)
+    }
+
+    /// As [`start_program`](Self::start_program), but the program does not inherit the variables `removed`.
+    #[doc(hidden)]
+    pub fn start_program_without(
+        command: &[OsString],
+        variables: &[(&str, String)],
+        removed: &[&str],
+        daemons: DaemonizedChildPolicy,
+    ) -> Result<Self, Failure> {
         let (program, arguments) = command.split_first().expect("the command line has one");
         let has_group = !signals::is_at_terminal();
         let mut command = Command::new(program);
+        for name in removed {
+            command.env_remove(name);
+        }
         command.args(arguments).kill_on_drop(true).envs(variables.iter().map(|(name, value)| (name, value)));
         crate::credentials::pass_profile_to(command.as_std_mut());
         if has_group {
