@@ -14,6 +14,7 @@ mod drain;
 mod give_up;
 pub(crate) mod group;
 pub(crate) mod help;
+pub(crate) mod init;
 pub(crate) mod inspect;
 mod interruption;
 pub(crate) mod kv;

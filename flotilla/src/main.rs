@@ -13,9 +13,9 @@ use clap::FromArgMatches;
 #[cfg(feature = "bench")]
 use commands::bench;
 use commands::{
-    automation, backup, cert, controller, damage, doctor, group, help, inspect, kv, manual, node_command,
-    profile, rate_limit, ready, recover, replicas, restore, setting, shard, space, status, synonyms, token,
-    top, upgrade, verify,
+    automation, backup, cert, controller, damage, doctor, group, help, init, inspect, kv, manual,
+    node_command, profile, rate_limit, ready, recover, replicas, restore, setting, shard, space, status,
+    synonyms, token, top, upgrade, verify,
 };
 use server::supervisor::SystemdNotifier;
 use server::{config, dev, node_lifecycle, reexec, reload};
@@ -38,6 +38,12 @@ fn all_commands() -> Vec<CliCommand> {
     use CommandHelpGroup::{Cluster, GettingStarted, Keys};
     let mut commands = vec![
         CliCommand::new_standalone("dev", GettingStarted, "Run a cluster on this machine", run_dev),
+        CliCommand::new_standalone(
+            "init",
+            GettingStarted,
+            "Prepare a cluster of several machines",
+            |args, invocation| init::run(&args, &invocation),
+        ),
         CliCommand::new("status", GettingStarted, "Show nodes, groups and leaders", status::run),
         CliCommand::new_standalone("doctor", GettingStarted, "Find problems and how to fix them", run_doctor),
         CliCommand::new_standalone("completions", GettingStarted, "Print shell completions", |args, _| {

@@ -1,6 +1,6 @@
 //! `flotilla cert`: creates a private certificate authority and a certificate for each node.
 
-mod host;
+pub(crate) mod host;
 
 use crate::ownership::print_required_owner;
 use common::text::{TextError, read_bytes, read_text_file};
@@ -76,26 +76,17 @@ fn parse_node_cert_spec(text: &str) -> Result<NodeCertSpec, String> {
 
 /// Runs the command.
 pub(crate) fn run(args: &CertArgs) -> Result<ExitCode, Failure> {
-    let failed = |error: rcgen::Error| Failure::Failed(format!("cannot make a certificate: {error}"));
     fs::create_dir_all(&args.folder).map_err(|error| Failure::on_path("write", &args.folder, error))?;
-    let authority = load_or_create_authority(&args.folder, args.output)?;
+    let authority = load_or_create_authority(&args.folder, Some(args.output))?;
     for node in &args.nodes {
-        let key = KeyPair::generate().map_err(failed)?;
-        let mut params = CertificateParams::new(node.hosts.clone())
-            .map_err(|error| Failure::Usage(format!("{}: invalid certificate host: {error}", node.name)))?;
-        params.distinguished_name = distinguished_name(&node.name);
-        params.use_authority_key_identifier_extension = true;
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages =
-            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        set_validity(&mut params, args.lasts);
-        let certificate = params.signed_by(&key, &authority).map_err(failed)?;
-        let (path, key_path) = (
-            args.folder.join(format!("{}.pem", node.name)),
-            args.folder.join(format!("{}-key.pem", node.name)),
-        );
-        write_pem(&key_path, &key.serialize_pem(), SECRET)?;
-        write_pem(&path, &certificate.pem(), OPEN)?;
+        let (path, key_path) = write_node_certificate(
+            &authority,
+            &node.name,
+            node.hosts.clone(),
+            args.lasts,
+            &args.folder,
+            &node.name,
+        )?;
         print_written(args.output, &path, &key_path)?;
     }
     if let Some(node) = args.nodes.first() {
@@ -104,10 +95,36 @@ pub(crate) fn run(args: &CertArgs) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Loads the folder's authority, or creates one.
-fn load_or_create_authority(
+/// Writes a new key to `STEM-key.pem`, then its certificate to `STEM.pem`. Returns the certificate's path and the key's.
+pub(crate) fn write_node_certificate(
+    authority: &Issuer<'static, KeyPair>,
+    name: &str,
+    hosts: Vec<String>,
+    lasts: Duration,
     folder: &Path,
-    output: OutputFormat,
+    stem: &str,
+) -> Result<(PathBuf, PathBuf), Failure> {
+    let failed = |error: rcgen::Error| Failure::Failed(format!("cannot make a certificate: {error}"));
+    let key = KeyPair::generate().map_err(failed)?;
+    let mut params = CertificateParams::new(hosts)
+        .map_err(|error| Failure::Usage(format!("{name}: invalid certificate host: {error}")))?;
+    params.distinguished_name = distinguished_name(name);
+    params.use_authority_key_identifier_extension = true;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages =
+        vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    set_validity(&mut params, lasts);
+    let certificate = params.signed_by(&key, authority).map_err(failed)?;
+    let (path, key_path) = (folder.join(format!("{stem}.pem")), folder.join(format!("{stem}-key.pem")));
+    AtomicFile::write(&key_path, &key.serialize_pem(), SECRET)?;
+    AtomicFile::write(&path, &certificate.pem(), OPEN)?;
+    Ok((path, key_path))
+}
+
+/// Loads the folder's authority, or creates one and reports that in the format `output`.
+pub(crate) fn load_or_create_authority(
+    folder: &Path,
+    output: Option<OutputFormat>,
 ) -> Result<Issuer<'static, KeyPair>, Failure> {
     let failed = |error: rcgen::Error| Failure::Failed(format!("cannot make an authority: {error}"));
     let (path, key_path) = (folder.join("authority.pem"), folder.join("authority-key.pem"));
@@ -129,13 +146,16 @@ fn load_or_create_authority(
                 return Err(Failure::Failed(why));
             }
             let key = KeyPair::generate().map_err(failed)?;
-            write_pem(&key_path, &key.serialize_pem(), SECRET)?;
-            write_pem(&path, &params.self_signed(&key).map_err(failed)?.pem(), OPEN)?;
-            print_written(output, &path, &key_path)?;
+            AtomicFile::write(&key_path, &key.serialize_pem(), SECRET)?;
             key
         }
         Err(error) => return Err(Failure::on_path("read", &key_path, error)),
     };
+    // An interrupted command may have left only the key.
+    if !path.exists() {
+        AtomicFile::write(&path, &params.self_signed(&key).map_err(failed)?.pem(), OPEN)?;
+        output.map_or(Ok(()), |output| print_written(output, &path, &key_path))?;
+    }
     Ok(Issuer::new(params, key))
 }
 
@@ -195,11 +215,6 @@ fn print_written(output: OutputFormat, certificate: &Path, key: &Path) -> Result
     })
 }
 
-fn write_pem(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
-    let written = AtomicFile::create_replacement(path, mode).and_then(|file| file.append_and_commit(text));
-    written.map_err(|error| Failure::on_path("write", path, error))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -210,15 +225,13 @@ mod tests {
         let folders = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
         let [own, other] = folders.each_ref().map(|folder| folder.path());
         for folder in [own, other, own] {
-            load_or_create_authority(folder, OutputFormat::Text).expect("an authority");
+            load_or_create_authority(folder, None).expect("an authority");
         }
         let both = [other, own].map(|folder| fs::read_to_string(folder.join("authority.pem")).expect("read"));
         fs::write(own.join("authority.pem"), both.concat()).expect("written");
-        load_or_create_authority(own, OutputFormat::Text).expect("one of two");
+        load_or_create_authority(own, None).expect("one of two");
         fs::copy(other.join("authority.pem"), own.join("authority.pem")).expect("copied");
-        let Err(refused) = load_or_create_authority(own, OutputFormat::Text) else {
-            panic!("it is another's")
-        };
+        let Err(refused) = load_or_create_authority(own, None) else { panic!("it is another's") };
         let refused = refused.to_string();
         assert!(refused.contains("does not belong"), "{refused}");
     }

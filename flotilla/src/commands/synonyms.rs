@@ -32,7 +32,7 @@ const COMMANDS: &[(&str, &[&str], &[&str])] = &[
     ("", &["groups"], &["group list"]),
     ("", &["shards"], &["shard map"]),
     ("", &["tokens", "auth", "acl", "login"], &["token list"]),
-    ("", &["config", "init"], &["server --sample-config"]),
+    ("", &["config"], &["server --sample-config"]),
     ("", &["version"], &["--version"]),
     ("kv", &["set", "write", "update"], &["kv put"]),
     ("kv", &["keys", "range"], &["kv list"]),

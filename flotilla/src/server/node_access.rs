@@ -22,7 +22,7 @@ pub(crate) fn build_access(config: &Config, audited_spaces: Arc<AuditedSpaces>) 
     }
 }
 
-/// Reads the first admin token. A node that has run before tolerates a missing file.
+/// Reads the first admin token, or its digest. A node that has run before tolerates a missing file.
 pub(crate) fn read_first_token(config: &Config) -> Result<Option<Token>, Failure> {
     let file = &config.access.first_token_file;
     if file.as_os_str().is_empty() {
@@ -35,7 +35,8 @@ pub(crate) fn read_first_token(config: &Config) -> Result<Option<Token>, Failure
     }
     let token = credentials::read_token(file)?;
     let refused = |why| Failure::Usage(format!("access.first_token_file {}: {why}", file.display()));
-    let token: Token = token.parse().map_err(refused)?;
+    let stand_in = fresh_token("first").stand_in_for(&token);
+    let token: Token = stand_in.map_or_else(|| token.parse(), Ok).map_err(refused)?;
     if token.name().starts_with(NODE_PREFIX) {
         return Err(refused("nodes make their own tokens: choose another name"));
     }

@@ -4,6 +4,7 @@
 mod command_line;
 mod growth;
 mod import_export;
+mod init;
 mod kills;
 mod timeouts;
 #[cfg(all(feature = "discovery", feature = "messaging"))]

@@ -10,7 +10,7 @@ const LABEL_BYTES_MAX: usize = 63;
 ///
 /// # Errors
 /// Says why the host is invalid.
-pub(super) fn parse_host(text: &str) -> Result<String, String> {
+pub(crate) fn parse_host(text: &str) -> Result<String, String> {
     let host = text.trim();
     let refused = |why: &str| Err(format!("{why}: {host}"));
     let inner = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));

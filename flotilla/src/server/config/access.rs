@@ -11,7 +11,8 @@ proto::settings! {
         /// caller without one may do everything but create tokens; use it while you enable tokens node by node.
         pub(crate) tokens: TokenMode = TokenMode::Off,
         /// File with the first admin token, from `flotilla token first`. The cluster adopts it only once, so a restart does
-        /// not undo its revocation. Give the file to one node, or the same file to all.
+        /// not undo its revocation. Give the file to one node, or the same file to all. `flotilla init` writes only
+        /// the token's digest there.
         pub(crate) first_token_file: PathBuf = PathBuf::new(),
         /// Services whose ports admit callers without a token. `dns`, `balancer`, `web` and `members` cannot ask for a
         /// token, so their ports stay closed where tokens are required unless they are listed.

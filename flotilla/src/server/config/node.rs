@@ -313,13 +313,13 @@ fn split_host_port(address: &str) -> Result<(&str, u16), String> {
 }
 
 /// Whether `host` is the wildcard address.
-pub(super) fn is_unspecified(host: &str) -> bool {
+pub(crate) fn is_unspecified(host: &str) -> bool {
     host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified())
 }
 
 /// Whether only this machine can connect to `host`. Names other than `localhost` count as reachable, since they may resolve
 /// to anything.
-pub(super) fn is_loopback(host: &str) -> bool {
+pub(crate) fn is_loopback(host: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 

@@ -7,13 +7,13 @@ use service_catalog::all_services;
 use std::collections::BTreeSet;
 
 /// Peers listen this far above the HTTP ports.
-pub(super) const PEER_PORTS_ABOVE: u16 = 100;
+pub(crate) const PEER_PORTS_ABOVE: u16 = 100;
 
 /// Each address of a service takes a block of this many ports, one for each node.
 const PORT_BLOCK: usize = 10;
 
 /// Accepts the name of a service, and lists all names in its error.
-pub(super) fn service_name_parser() -> PossibleValuesParser {
+pub(crate) fn service_name_parser() -> PossibleValuesParser {
     PossibleValuesParser::new(all_services().iter().map(|service| service.name()))
 }
 
@@ -43,7 +43,7 @@ fn port_offsets(service: &str) -> impl Iterator<Item = u16> {
 }
 
 /// `names` and the services that they require, directly or through others.
-fn with_dependencies(names: &[String]) -> BTreeSet<&str> {
+pub(crate) fn with_dependencies(names: &[String]) -> BTreeSet<&str> {
     let (services, mut selected) = (all_services(), BTreeSet::new());
     let mut pending: Vec<&str> = names.iter().map(String::as_str).collect();
     while let Some(name) = pending.pop() {

@@ -14,6 +14,8 @@ pub(crate) const NAME_BYTES_MAX: usize = 40;
 
 pub(crate) const PREFIX: &str = "fl_";
 
+const DIGEST_PREFIX: &str = "sha256:";
+
 /// The prefix of the nodes' own token names. No other token may use it.
 pub const NODE_PREFIX: &str = "node-";
 
@@ -22,6 +24,8 @@ pub const NODE_PREFIX: &str = "node-";
 pub struct Token {
     name: Box<str>,
     secret: [u8; SECRET_BYTES],
+    /// The digest of the token for which this one stands in.
+    original: Option<Box<Digest>>,
 }
 
 /// The SHA-256 digest of a secret.
@@ -41,7 +45,7 @@ impl Token {
     /// If the name is invalid.
     pub fn new(name: &str, secret: [u8; SECRET_BYTES]) -> Self {
         assert!(is_token_name(name), "a token's name is checked first: {name:?}");
-        Self { name: name.into(), secret }
+        Self { name: name.into(), secret, original: None }
     }
 
     /// The name, which is public.
@@ -51,7 +55,22 @@ impl Token {
 
     /// The digest that the cluster stores.
     pub fn digest(&self) -> Digest {
-        Digest(Sha256::digest(self.secret).into())
+        self.original.as_deref().copied().unwrap_or_else(|| Digest(Sha256::digest(self.secret).into()))
+    }
+
+    /// The name and the digest as `sha256:NAME:HEX`. A cluster can adopt the token from this text, but no caller can log in with it.
+    #[doc(hidden)]
+    pub fn to_digest_text(&self) -> String {
+        format!("{DIGEST_PREFIX}{}:{}", self.name, hex::encode(&self.digest().0))
+    }
+
+    /// Gives this random token the name and the digest in `digest_text`, so that storing it admits the holder of the original.
+    /// The secret stays random, so SCRAM, whose verifiers need the secret, admits no caller until the token is rotated.
+    #[doc(hidden)]
+    pub fn stand_in_for(self, digest_text: &str) -> Option<Self> {
+        let (name, digest) = digest_text.strip_prefix(DIGEST_PREFIX)?.split_once(':')?;
+        let digest = decode_hex_32_bytes(digest).filter(|_| is_token_name(name))?;
+        Some(Self { name: name.into(), secret: self.secret, original: Some(Box::new(Digest(digest))) })
     }
 
     /// The whole token, including the secret. Give it only to its holder.
@@ -68,7 +87,7 @@ impl FromStr for Token {
         const WRONG: &str = "it is no token: those look like fl_name_ and 64 hexadecimal digits";
         let (name, secret) = text.strip_prefix(PREFIX).and_then(|rest| rest.split_once('_')).ok_or(WRONG)?;
         let secret = decode_hex_32_bytes(secret).filter(|_| is_token_name(name)).ok_or(WRONG)?;
-        Ok(Self { name: name.into(), secret })
+        Ok(Self { name: name.into(), secret, original: None })
     }
 }
 
@@ -119,6 +138,7 @@ mod tests {
         for bad in [
             String::new(),
             secret.clone(),
+            Token::new("a", [0; SECRET_BYTES]).to_digest_text(),
             format!("fl_{secret}"),
             format!("fl__{secret}"),
             format!("fl_A_{secret}"),

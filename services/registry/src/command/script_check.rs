@@ -37,6 +37,7 @@ impl HealthCheckScript {
     async fn capture_script_output(&self) -> io::Result<Output> {
         let mut command = Command::new("sh");
         command.args(["-c", &self.0]).process_group(0).kill_on_drop(true);
+        service_cli::credentials::pass_profile_to(command.as_std_mut());
         let shell = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         // A script that times out is killed with its group, or one process would be left behind for each check.
         let (_awaited, mut group) = (AwaitedChildGuard::new(&shell), ProcessGroupGuard::led_by(&shell));
