@@ -80,6 +80,8 @@ create_network() {
     trap '[ $? -eq 0 ] || print_logs' EXIT
     mkdir -p /run/home/bin
     cd /run/home
+    export HOME=$PWD
+    unset XDG_CONFIG_HOME "${!FLOTILLA_@}"
     cp -r "$checkout/deploy" "$checkout/LICENSE-MIT" .
     # Compressing a debug build would take minutes.
     export PATH=$PWD/bin:$here/bin:$PATH DPKG_DEB_COMPRESSOR_TYPE=none
