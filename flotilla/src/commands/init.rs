@@ -54,6 +54,8 @@ pub(crate) struct InitArgs {
 
 /// Runs the command.
 pub(crate) fn run(args: &InitArgs, invocation: &GlobalFlagsAndEnv) -> Result<(), Failure> {
+    // Copies keep their modes, and the node's user must read them. The cluster's folder and the secrets have private modes.
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     let folder = args.folder.clone().unwrap_or_else(|| PathBuf::from(&args.plan.cluster));
     let folder = std::path::absolute(folder).map_err(Failure::from_error)?;
     let (plan_file, store) = (folder.join("cluster.toml"), &invocation.profiles);

@@ -35,8 +35,10 @@ pub(crate) fn select_profile(invocation: &GlobalFlagsAndEnv) -> Result<Option<Cl
     if let Some(application) = &invocation.application {
         selected = find_application_profile(store, selected, application, nodes)?;
     }
-    if let (Some(ClusterProfile { name, .. }), None, None) = (&selected, named, nodes) {
-        if store.is_dev_running() {
+    if let (Some(ClusterProfile { name, nodes: own, .. }), None, None) = (&selected, named, nodes) {
+        // A profile of this machine is probably that of an application in the dev cluster.
+        let is_local = own.iter().all(|node| node.starts_with("127.0.0.1:"));
+        if !is_local && store.is_dev_running() {
             return Err(Failure::Usage(format!(
                 "`flotilla dev` is running, but this command would use the profile {name}: choose with --profile {name} or \
                  --profile {NO_PROFILE}, or run `flotilla profile use {NO_PROFILE}`"
@@ -152,5 +154,8 @@ mod tests {
         let _dev = store.lock_for_dev().unwrap();
         assert!(select(&store, "").contains("`flotilla dev` is running"));
         assert_eq!(select(&store, "--profile=live"), "live");
+        store.save(&ClusterProfile::new("dev.blog", vec!["127.0.0.1:7101".into()])).unwrap();
+        store.set_current(NO_PROFILE).unwrap();
+        assert_eq!(select(&store, "--app=blog"), "dev.blog");
     }
 }
