@@ -1,6 +1,7 @@
 //! The commands that use a cluster or its files, one module each, and the command line that leads to them.
 
 mod admin;
+pub(crate) mod app;
 pub(crate) mod automation;
 pub(crate) mod backup;
 mod backup_error;

@@ -13,7 +13,7 @@ use clap::FromArgMatches;
 #[cfg(feature = "bench")]
 use commands::bench;
 use commands::{
-    automation, backup, cert, controller, damage, doctor, group, help, init, inspect, kv, manual,
+    app, automation, backup, cert, controller, damage, doctor, group, help, init, inspect, kv, manual,
     node_command, profile, rate_limit, ready, recover, replicas, restore, setting, shard, space, status,
     synonyms, token, top, upgrade, verify,
 };
@@ -75,6 +75,7 @@ fn all_commands() -> Vec<CliCommand> {
             start_logging(&invocation, logging::COMMAND_FILTER)?;
             cert::run(&args)
         }),
+        CliCommand::new("app", Cluster, "Create and connect applications", app::run),
         CliCommand::new("token", Cluster, "Create and revoke access tokens", token::run),
         CliCommand::new("rate-limit", Cluster, "Limit the rates of spaces and tokens", rate_limit::run),
         CliCommand::new("audit", Cluster, "Show what admins did", token::run_audit),

@@ -124,11 +124,12 @@ pub(crate) fn create_service_hooks(
             .with_clock_skew(clock_skew)
             .with_chunk_storage(chunks(service.request_memory()))
             .with_custom_settings(custom_settings);
-        let (services, routes) = Services::assemble_with_kinds(
+        let (services, routes) = Services::assemble_with_routes(
             environment,
             context,
             wanted,
             service_catalog::missing_data_kinds(),
+            applications::routes,
         );
         let chunks = services.chunks().expect("the environment has chunk storage");
         chunk_storage.fill(chunks.clone(), services.stored_data().clone());

@@ -63,9 +63,11 @@ mod versioning;
 mod write;
 mod xml;
 
+use axum::extract::State;
 use dispatch::{Endpoint, handle, host_error_response};
 use service_host::{
-    ConnectHint, CustomSetting, Host, Listener, ListenerRoutes, Parts, Right, Service, Settings,
+    ConnectHint, CustomSetting, Host, Listener, ListenerRoutes, Parts, Problem, Right, Routes, Service,
+    Settings,
 };
 use service_objects::Objects;
 use std::sync::Arc;
@@ -82,6 +84,11 @@ const DOMAIN: CustomSetting = CustomSetting::new::<VirtualHostDomain>(
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {
     S3Service
+}
+
+/// For `flotilla app`, which has no S3 key, and cannot count on the service `files`.
+async fn ensure_bucket(State(host): State<Host>, name: String) -> Result<(), Problem> {
+    Ok(Objects::of(&host)?.ensure_bucket(&name).await?)
 }
 
 struct S3Service;
@@ -122,6 +129,13 @@ impl Service for S3Service {
             .map_router(|router| router.with_state(endpoint));
         // Each operation that writes checks that right itself.
         Parts::new()
+            .routes(Routes::new().route(
+                "POST /buckets",
+                Right::Admin,
+                ensure_bucket,
+                "ensureBucket",
+                "Create the bucket that the body names, unless it exists",
+            ))
             .listener(Listener::cross_site_http("http", Right::Read, routes, host_error_response))
             .task(Objects::sweeper_task())
             .task(Objects::lifecycle_task(host))

@@ -69,6 +69,8 @@ pub use forbidden_message::display_key;
 pub use grant::{Grant, KeyScope, Role};
 pub use http_token::{COOKIE, token_from_headers};
 pub use login::{LoginProtocol, SealedLogin};
+#[doc(hidden)]
+pub use protected_spaces::APPLICATIONS_SPACE;
 pub use protected_spaces::{SPACE, SPACES_NAMING_CHUNKS, consumer_state_prefixes, is_protected_space};
 #[doc(hidden)]
 pub use protected_spaces::{alert_state_prefixes, overflow_prefixes};

@@ -5,6 +5,10 @@ use crate::s3_key::SIGNING_SPACE;
 /// The space that holds the token records. Only admins can access it, because a write there changes permissions.
 pub const SPACE: &str = "access";
 
+/// The space that records what each application owns.
+#[doc(hidden)]
+pub const APPLICATIONS_SPACE: &str = "flotilla-apps";
+
 /// The spaces whose keys configure the cluster: the load balancer's routes, the record of the cluster's clock, retention,
 /// and scrape targets and alert rules, which make nodes send requests.
 const CONFIGURATION_SPACES: [&str; 4] = ["balancer", "flotilla-clock", "flotilla-settings", METRICS_SPACE];
@@ -52,7 +56,7 @@ pub fn overflow_prefixes(space: &str) -> &'static [&'static str] {
 /// Nodes write to the configuration spaces with their own tokens. A service that writes to a space of its caller's choice
 /// must therefore check the caller itself, or reject these spaces.
 pub fn is_protected_space(space: &str) -> bool {
-    [SPACE, SIGNING_SPACE].contains(&space)
+    [SPACE, SIGNING_SPACE, APPLICATIONS_SPACE].contains(&space)
         || CONFIGURATION_SPACES.contains(&space)
         || SPACES_NAMING_CHUNKS.contains(&space)
         || BOOKKEEPING_SPACES.contains(&space)

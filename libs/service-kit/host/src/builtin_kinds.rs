@@ -38,6 +38,8 @@ impl DataKind for KeyData {
         vec![
             DataSpace::new(access::SPACE).required("it holds the tokens and the audit log"),
             DataSpace::new(access::SIGNING_SPACE).required("all S3 keys depend on it"),
+            DataSpace::new(access::APPLICATIONS_SPACE)
+                .required("it says which Redis database each application has"),
             DataSpace::new(CLOCK_SPACE)
                 .required("it holds the cluster's time, on which all deadlines depend"),
             DataSpace::new(RESTORE_SPACE),

@@ -215,6 +215,13 @@ impl Host {
         value.parse().unwrap_or_else(|_| panic!("{} was validated as another type", declared.setting.name))
     }
 
+    /// The configured text of the service's custom setting `name`, for code that does not know its type.
+    #[doc(hidden)]
+    pub fn custom_setting_text(&self, name: &str) -> Option<&str> {
+        let configured = self.node.environment.custom_settings.get(self.name())?;
+        configured.iter().find(|custom| custom.setting.name == name).map(|custom| &*custom.value)
+    }
+
     /// The cluster's nodes, with the addresses where they answer HTTP.
     ///
     /// # Errors

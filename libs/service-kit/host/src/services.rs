@@ -135,6 +135,19 @@ impl Services {
         services: impl IntoIterator<Item = (Box<dyn Service>, Settings)>,
         other_kinds: Vec<Box<dyn DataKind>>,
     ) -> (Self, Vec<ServiceRoute>) {
+        Self::assemble_with_routes(environment, context, services, other_kinds, |_| Routes::new())
+    }
+
+    /// As [`assemble_with_kinds`](Self::assemble_with_kinds), with further routes below `/v1/services`. `own_routes` gets the
+    /// hosts of the enabled services.
+    #[doc(hidden)]
+    pub fn assemble_with_routes(
+        environment: HostEnvironment,
+        context: NodeContext,
+        services: impl IntoIterator<Item = (Box<dyn Service>, Settings)>,
+        other_kinds: Vec<Box<dyn DataKind>>,
+        own_routes: fn(Arc<[Host]>) -> Routes,
+    ) -> (Self, Vec<ServiceRoute>) {
         let services = Vec::from_iter(services);
         let service_spaces = services.iter().map(|(service, _)| service.name()).collect();
         let declared_settings = DeclaredSettings::new(&environment, &services);
@@ -191,6 +204,8 @@ impl Services {
         table.extend(data_routes(&stored_data).mount_routes(&format!("/v1/{OWN_NAME}"), &own));
         table.extend(setting_routes().mount_routes(&format!("/v1/{OWN_NAME}"), &own));
         table.extend(automation_routes().mount_routes(&format!("/v1/{OWN_NAME}"), &own));
+        let hosts = assembled.iter().map(|service| service.host.clone()).collect();
+        table.extend(own_routes(hosts).mount_routes(&format!("/v1/{OWN_NAME}"), &own));
         declared_settings.publish(&own);
         table.iter().for_each(|route| list.add_route(route));
         own.shared::<OnceLock<RouteList>>().get_or_init(|| list);

@@ -1,0 +1,83 @@
+//! `flotilla app env`: the variables of a program that connects to the nodes itself.
+
+use access::Token;
+use applications::{
+    discover, format_docker_env, format_dotenv, format_kubernetes, parse_application_name, variables,
+};
+use client::Client;
+use service_cli::output::OutputFormat;
+use service_cli::profile::APPLICATION_ARG;
+use service_cli::terminal::{print_data, print_note};
+use service_cli::{Failure, credentials};
+
+const KUBERNETES_CA_PATH: &str = "/etc/flotilla/ca.crt";
+
+#[derive(Debug, clap::Args)]
+pub(super) struct AppEnvArgs {
+    /// The application's name
+    #[arg(id = APPLICATION_ARG, value_name = "NAME", value_parser = parse_application_name)]
+    name: String,
+    /// The kind of file to print
+    #[arg(long, value_enum, default_value = "dotenv")]
+    format: VariableFormat,
+    /// A name for all nodes, in place of their own; their certificates must include it
+    #[arg(long, value_name = "HOST", value_parser = parse_host)]
+    host: Option<String>,
+    /// Where the program finds the CA's certificate; by default its path on this machine, or /etc/flotilla/ca.crt in Kubernetes
+    #[arg(long, value_name = "PATH")]
+    ca_path: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum VariableFormat {
+    /// For sh, systemd, Docker Compose and dotenv libraries
+    Dotenv,
+    /// Without quotes, for `docker run --env-file`
+    Docker,
+    /// One object
+    Json,
+    /// A Secret, and a ConfigMap with the CA's certificate
+    Kubernetes,
+}
+
+fn parse_host(host: &str) -> Result<String, String> {
+    let parsed = reqwest::Url::parse(&format!("http://{host}"));
+    match parsed.is_ok_and(|url| url.host_str().is_some_and(|parsed| parsed.eq_ignore_ascii_case(host))) {
+        true => Ok(host.to_owned()),
+        false => Err(format!("expected a host without a port, such as db.example.com: {host}")),
+    }
+}
+
+pub(super) async fn print_variables(
+    client: &Client,
+    args: AppEnvArgs,
+    output: OutputFormat,
+) -> Result<(), Failure> {
+    let AppEnvArgs { name, format, host, ca_path } = args;
+    let mut settings = discover(client, &name).await?;
+    let token = credentials::process_token();
+    // An admin's token must never reach an application's settings.
+    if token.is_some_and(|token| !token.parse::<Token>().is_ok_and(|token| token.name() == name)) {
+        return Err(Failure::Failed(format!(
+            "this needs the token of {name}, and no other: copy its profile here, or write one with `flotilla app rotate {name} --keep 1h`"
+        )));
+    }
+    for node in &settings.silent_nodes {
+        print_note(&format!("warning: node {node} did not answer, so its addresses may be missing"));
+    }
+    if let Some(host) = &host {
+        settings.use_shared_host(host);
+    }
+    let (mut secrets, authority) = (settings.credentials(token), credentials::authority_pem()?);
+    secrets.ca_file = ca_path.or_else(|| match format {
+        VariableFormat::Kubernetes => authority.as_ref().map(|_| KUBERNETES_CA_PATH.to_owned()),
+        _ => Some(std::path::absolute(credentials::ca_file()?).ok()?.display().to_string()),
+    });
+    let variables = variables(&settings.application, &secrets, &settings.addresses);
+    print_data(&match if output == OutputFormat::Json { VariableFormat::Json } else { format } {
+        VariableFormat::Dotenv => format_dotenv(&variables).map_err(Failure::Failed)?,
+        VariableFormat::Docker => format_docker_env(&variables).map_err(Failure::Failed)?,
+        VariableFormat::Json => format!("{}\n", serde_json::json!(variables)),
+        VariableFormat::Kubernetes => format_kubernetes(&name, &variables, authority.as_deref()),
+    })
+}
