@@ -1,0 +1,256 @@
+"""Under shoppers, faults and rotations lose nothing that the shop has acknowledged, and every client resumes.
+
+`application` runs this on its machines, once it has followed the page. With --long, no pause may exceed 5 s.
+"""
+
+import json
+import re
+import ssl
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from http.client import HTTPException
+from pathlib import Path
+from threading import Event, Thread
+
+from shoppers import HANG_S, NODES, Browser, ClientTimeline, PurchaseLedger, connect_tls, has_receipt
+
+SHOP_MACHINES = NODES[:2]
+PAUSE_MAX_S = 5
+
+
+def run(*command: str) -> str:
+    result = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=180)
+    assert result.returncode == 0, f"{command} exited with {result.returncode}: {result.stdout}"
+    return result.stdout
+
+
+def ssh(host: str, command: str) -> str:
+    return run("ssh", f"root@{host}", command)
+
+
+def shell(command: str) -> None:
+    """Runs a command with the functions that `application` exports."""
+    run("bash", "-euo", "pipefail", "-c", command)
+
+
+def log_path(host: str, unit: str) -> Path:
+    return Path(f"/run/machines/{host}/root/run/{unit}.log")
+
+
+def wait_until(what: str, condition: Callable[[], object], timeout_s: float = 120) -> None:
+    deadline, cause = time.monotonic() + timeout_s, None
+    while time.monotonic() < deadline:
+        try:
+            if condition():
+                return
+        except (OSError, HTTPException) as error:
+            cause = error
+        time.sleep(0.2)
+    raise AssertionError(f"waited {timeout_s} s for {what}") from cause
+
+
+def busiest_node(candidates: list[str]) -> str:
+    """Returns the node with the most connections from the shop, among those that lead a group."""
+    deadline = time.monotonic() + 120
+    while True:
+        sockets = "".join(ssh(host, 'ss -Htne state established | grep "uid:$(id -u shop) "') for host in SHOP_MACHINES)
+        # Connections to the shop's own port come from the balancers.
+        peers = [line.split()[3].split(":")[0] for line in sockets.splitlines() if ":8000 " not in line]
+        groups = json.loads(run("flotilla", "status", "--output", "json"))["groups"]
+        leaders = [NODES[group["leader"] - 1] for group in groups if group["leader"]]
+        if busy := [host for host in candidates if host in peers and host in leaders]:
+            host = max(busy, key=peers.count)
+            print(f"{host} has {peers.count(host)} of the shop's connections, and leads {leaders.count(host)} groups")
+            return host
+        assert time.monotonic() < deadline, f"no leader among {leaders} has a connection from the shop"
+        time.sleep(1)
+
+
+def visitor_certificate(host: str) -> bytes | None:
+    with connect_tls(host, HANG_S) as connection:
+        return connection.getpeercert(binary_form=True)
+
+
+def node_certificate(host: str) -> str:
+    return ssl.get_server_certificate((host, 7101), timeout=HANG_S)
+
+
+class ShopScenario:
+    def __init__(self, hold_s: float) -> None:
+        self.hold_s = hold_s
+        self.ledger = PurchaseLedger()
+        self.stop = Event()
+        self.threads: list[Thread] = []
+        self.clients: list[ClientTimeline] = []
+        self.outages = 0
+        # By fault, then by client.
+        self.pauses_s: dict[str, dict[str, float]] = {}
+
+    def start_clients(self) -> None:
+        actions = {
+            "sessions (redis-py)": self.ledger.fill_cart,
+            "orders (Celery)": self.ledger.order,
+            "uploads (boto3)": self.ledger.upload,
+            "events (Kafka)": self.ledger.review,
+        }
+        for number, (name, action) in enumerate(actions.items()):
+            browser = Browser(NODES[number:] + NODES[:number], timeout_s=2)
+            self.spawn(ClientTimeline(f"{name}, HTTPS", []), ClientTimeline.repeat, action, browser)
+            # A retry at the other copy of the shop would hide a library that hangs. These wait for one copy.
+            for host in SHOP_MACHINES:
+                browser = Browser([host], uses_balancer=False)
+                self.spawn(ClientTimeline(f"{name}, direct", [host]), ClientTimeline.repeat, action, browser)
+        for host in SHOP_MACHINES:
+            logs = [log_path(host, "shop-jobs")]
+            self.spawn(ClientTimeline("Celery worker", [host]), ClientTimeline.follow, logs, "succeeded in")
+        logs = [log_path(host, "shop-reviews") for host in SHOP_MACHINES]
+        self.spawn(ClientTimeline("Kafka consumer", SHOP_MACHINES), ClientTimeline.follow, logs, "published review")
+        self.wait_for_clients(timeout_s=120)
+
+    def spawn(self, client: ClientTimeline, loop: Callable[..., None], *arguments: object) -> None:
+        self.clients.append(client)
+        self.threads.append(Thread(target=loop, args=(client, *arguments, self.stop), daemon=True))
+        self.threads[-1].start()
+
+    def stop_clients(self) -> None:
+        self.stop.set()
+        for thread in self.threads:
+            thread.join()
+
+    def clients_without(self, down: Sequence[str]) -> list[ClientTimeline]:
+        return [client for client in self.clients if set(down).isdisjoint(client.machines)]
+
+    def wait_for_clients(self, down: Sequence[str] = (), timeout_s: float = HANG_S) -> None:
+        since = time.monotonic()
+        while waiting := [client for client in self.clients_without(down) if not client.has_resumed(since)]:
+            details = [(client.name, client.machines, client.last_error) for client in waiting]
+            assert time.monotonic() < since + timeout_s, f"these clients hang: {details}"
+            time.sleep(0.1)
+
+    @contextmanager
+    def measure(self, fault: str, down: Sequence[str] = ()) -> Iterator[None]:
+        """Records the pauses during a fault and its repair. `down` names machines where it stops the shop itself."""
+        since = time.monotonic()
+        yield
+        self.wait_for_clients(timeout_s=120 if down else HANG_S)
+        pauses = self.pauses_s.setdefault(fault, {})
+        for client in self.clients_without(down):
+            pauses[client.name] = max(pauses.get(client.name, 0), client.longest_pause_s(since))
+        print(f"--- {fault}: {time.monotonic() - since:.0f} s")
+
+    def outage(self, fault: str, host: str, begin: str, end: str, down: Sequence[str] = ()) -> None:
+        with self.measure(fault, down):
+            ssh(host, begin)
+            time.sleep(self.hold_s)
+            self.wait_for_clients(down)
+            self.recover(host, end)
+
+    def recover(self, host: str, command: str) -> None:
+        self.outages += 1
+        ssh(host, command)
+        run("flotilla", "ready", "--nodes", f"{host}:7101", "--timeout", "2m")
+
+    def kill_node(self) -> None:
+        self.outage("kill", busiest_node(NODES), "systemctl kill --signal KILL flotilla", "systemctl restart flotilla")
+
+    def silence_node(self) -> None:
+        """Drops the node's packets, also to the shop on its own machine, which must move to another node."""
+        host = busiest_node(NODES)
+        ports = re.findall(r":(\d+) .*", ssh(host, 'ss -Hltne | grep "uid:$(id -u flotilla) "'))
+        rules = ["OUTPUT -m owner --uid-owner flotilla", f"INPUT -p tcp -m multiport --dports {','.join(ports)}"]
+        self.drop_packets("silent node", host, rules)
+
+    def silence_machine(self) -> None:
+        """Cuts off a node and a copy of the shop, which the other balancers must avoid."""
+        host = SHOP_MACHINES[0]
+        self.drop_packets("silent machine", host, ["INPUT -i eth0", "OUTPUT -o eth0"], down=[host])
+
+    def drop_packets(self, fault: str, host: str, rules: list[str], down: Sequence[str] = ()) -> None:
+        self.outage(fault, host, " && ".join(f"iptables -A {rule} -j DROP" for rule in rules), "iptables -F", down)
+
+    def restart_nodes(self) -> None:
+        with self.measure("restarts"):
+            for host in NODES:
+                self.recover(host, "systemctl restart flotilla")
+                self.wait_for_clients()
+
+    def rotate_secret(self) -> None:
+        with self.measure("secret", down=SHOP_MACHINES):
+            shell("rotate_secret")
+
+    def outlast_old_secret(self) -> None:
+        with self.measure("expiry"):
+            shell("eventually prints 'token.*(expired|rotated)' use_old_secret")
+
+    def renew_certificates(self) -> None:
+        with self.measure("certificates"):
+            old = [(fetch, host, fetch(host)) for fetch in (visitor_certificate, node_certificate) for host in NODES]
+            shell("section 'Renew the certificates'")
+            wait_until("new certificates", lambda: all(fetch(host) != before for fetch, host, before in old))
+
+    def print_pauses(self) -> None:
+        print(f"{'longest pause in seconds':28}", *self.pauses_s, sep="  ")
+        for name in dict.fromkeys(client.name for client in self.clients):
+            cells = {fault: f"{pauses[name]:.1f}" if name in pauses else "-" for fault, pauses in self.pauses_s.items()}
+            print(f"{name:28}", *(cell.rjust(len(fault)) for fault, cell in cells.items()), sep="  ")
+
+
+def check_data(ledger: PurchaseLedger) -> None:
+    browser = Browser(NODES)
+    for path, photo in ledger.photos.items():
+        wait_until(path, partial(lambda path, photo: browser.get(path) == photo.encode(), path, photo))
+    for order_id in ledger.orders:
+        wait_until(f"order {order_id} with its receipt", partial(has_receipt, browser, order_id))
+    wait_until("all reviews", lambda: set(ledger.reviews) <= set(re.findall(r"\w+", browser.get("/").decode())))
+    print(f"found all {len(ledger.orders)} orders and jobs, {len(ledger.photos)} uploads, {len(ledger.reviews)} events")
+
+
+def check_queue(ledger: PurchaseLedger, outages: int) -> None:
+    """The sweep must not hide a queue that loses jobs. An outage can cost each worker only the reply to one BRPOP."""
+    logs = "".join(log_path(host, "shop-jobs").read_text() for host in SHOP_MACHINES)
+    swept = set(ledger.orders) - set(re.findall(r"\[(\w+)\] received", logs))
+    print(f"{len(swept)} jobs reached a worker only through the shop's sweep")
+    assert len(swept) <= outages * len(SHOP_MACHINES), swept
+
+
+def check_telemetry_and_schedule(ledger: PurchaseLedger) -> None:
+    for order_id in ledger.orders[0], ledger.orders[-1]:
+        shell(f"eventually prints 'shop.*order placed' flotilla logs order_id={order_id}")
+    shell("""eventually prints 'job="shop"' flotilla metrics query shop_orders_total""")
+    shell("eventually prints ' done' flotilla schedule history shop.sweep")
+
+
+def main() -> None:
+    is_long = sys.argv[1:] == ["--long"]
+    # The long form outlasts a registration's TTL.
+    scenario = ShopScenario(hold_s=15 if is_long else 0)
+    scenario.start_clients()
+    idle_visitor = Browser(NODES)
+    wait_until("a cart", lambda: idle_visitor.post("/cart", "product", "compass"))
+    try:
+        for _ in range(3 if is_long else 1):
+            # The rotations come first, so that every failover uses the new secret and certificates.
+            scenario.rotate_secret()
+            scenario.renew_certificates()
+            scenario.silence_node()
+            scenario.kill_node()
+            scenario.silence_machine()
+            scenario.restart_nodes()
+            scenario.outlast_old_secret()
+    finally:
+        scenario.print_pauses()
+    scenario.stop_clients()
+    wait_until("the first session", lambda: b"In your cart: compass" in idle_visitor.get("/"))
+    check_data(scenario.ledger)
+    check_queue(scenario.ledger, scenario.outages)
+    check_telemetry_and_schedule(scenario.ledger)
+    longest_s = max(max(pauses.values()) for pauses in scenario.pauses_s.values())
+    assert not is_long or longest_s <= PAUSE_MAX_S, f"a client paused for {longest_s:.1f} s"
+
+
+if __name__ == "__main__":
+    main()
