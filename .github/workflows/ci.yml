@@ -36,7 +36,7 @@ jobs:
           go-version: stable
           cache: false
       - run: go install github.com/rhysd/actionlint/cmd/actionlint@v1.7.7
-      - run: apt-get update && apt-get install --yes python3-venv
+      - run: apt-get update && apt-get install --yes pebble python3-venv
       - run: git config --global --add safe.directory "$PWD"
       # The nightly run and a release start from nothing.
       - uses: actions/cache@v4
