@@ -50,6 +50,8 @@ mod watching;
 pub use config::{JoinConfig, NodeConfig};
 pub use error::{NodeStopReason, StartError};
 pub use http::{Config as HttpConfig, OriginChecker};
+#[doc(hidden)]
+pub use kvserver_http::TokenStore;
 pub use kvserver_http::stages::traced;
 pub use kvserver_http::{
     IMPORTED_SECRET_PREFIX, INACTIVE_TOKEN_PREFIX, RecoveryKey, SEALED_SIGNING_KEY, TOKEN_KEY_PREFIX,

@@ -1,6 +1,6 @@
 //! Stores the cluster's signing key, from which S3 keys derive.
 //!
-//! The first request for an S3 key creates it, or a restore brings it, and nothing changes it afterwards. Only this module reads it:
+//! The first request for an S3 key or a certificate creates it, or a restore brings it, and nothing changes it afterwards. Only this module reads it:
 //! the permission checks close its space to all callers and services, and replicas leave it out of backups. These get a copy that
 //! is sealed under a [`RecoveryKey`].
 
@@ -22,6 +22,18 @@ impl TokenStore {
     /// Returns the signing key, and creates it if there is none.
     pub(crate) async fn ensure_signing_key(&self, deadline: Instant) -> Result<SigningKey, Error> {
         Ok(SigningKey::new(self.ensure_secret(random_secret, deadline).await?))
+    }
+
+    /// Gives the signing key to this node's authenticator, without waiting for the task that loads it.
+    pub async fn load_signing_key(&self, creates: bool, deadline: Instant) -> Result<(), Error> {
+        if self.authenticator.certificate_sealing_key().is_none() {
+            let key = match creates {
+                true => Some(self.ensure_signing_key(deadline).await?),
+                false => self.read_secret(deadline).await?.map(SigningKey::new),
+            };
+            self.authenticator.learn_signing_key(key);
+        }
+        Ok(())
     }
 
     /// Stores the sealed signing key where backups include it. It replaces one that was sealed under another recovery key.

@@ -297,6 +297,15 @@ impl Authenticator {
         Ok(holders.map(with_key).collect())
     }
 
+    /// The key that encrypts the private keys of stored certificates, if this node has the signing key.
+    #[doc(hidden)]
+    pub fn certificate_sealing_key(&self) -> Option<Vec<u8>> {
+        match &*self.signing_key.read().unwrap_or_else(PoisonError::into_inner) {
+            SigningKeyState::Loaded(key) => Some(key.derive_certificate_key()),
+            SigningKeyState::NotLoaded | SigningKeyState::Absent => None,
+        }
+    }
+
     /// Whether the cluster is known to have no signing key, so that no S3 key is valid.
     pub fn lacks_signing_key(&self) -> bool {
         matches!(*self.signing_key.read().unwrap_or_else(PoisonError::into_inner), SigningKeyState::Absent)

@@ -71,9 +71,9 @@ pub use http_token::{COOKIE, token_from_headers};
 pub use login::{LoginProtocol, SealedLogin};
 #[doc(hidden)]
 pub use protected_spaces::APPLICATIONS_SPACE;
-pub use protected_spaces::{SPACE, SPACES_NAMING_CHUNKS, consumer_state_prefixes, is_protected_space};
 #[doc(hidden)]
-pub use protected_spaces::{alert_state_prefixes, overflow_prefixes};
+pub use protected_spaces::{CERTIFICATES_SPACE, alert_state_prefixes, overflow_prefixes};
+pub use protected_spaces::{SPACE, SPACES_NAMING_CHUNKS, consumer_state_prefixes, is_protected_space};
 pub use proto::SIGNING_KEY_NAME;
 pub use quota::{StreamPermit, StreamQuota, StreamQuotaKey};
 pub use rate_limiter::{ClusterRateLimiter, RateLimitCounters, RateLimitUsage};

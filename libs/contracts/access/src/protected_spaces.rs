@@ -16,6 +16,9 @@ const CONFIGURATION_SPACES: [&str; 4] = ["balancer", "flotilla-clock", "flotilla
 /// Only admins and nodes may even read this space: the URL of an alert rule's webhook is a secret.
 pub(crate) const METRICS_SPACE: &str = "flotilla-metrics";
 
+/// The space of the certificates for visitors. Its secrets are encrypted, so only writes need an admin.
+pub const CERTIFICATES_SPACE: &str = "flotilla-certificates";
+
 /// The spaces whose keys name chunks: those of files, of the partitioned log, and of log lines and samples. They are useless
 /// without the chunks, and a wrong key there would expose or delete any file or record.
 pub const SPACES_NAMING_CHUNKS: [&str; 3] = ["flotilla-files", "flotilla-log", "flotilla-telemetry"];
@@ -56,7 +59,7 @@ pub fn overflow_prefixes(space: &str) -> &'static [&'static str] {
 /// Nodes write to the configuration spaces with their own tokens. A service that writes to a space of its caller's choice
 /// must therefore check the caller itself, or reject these spaces.
 pub fn is_protected_space(space: &str) -> bool {
-    [SPACE, SIGNING_SPACE, APPLICATIONS_SPACE].contains(&space)
+    [SPACE, SIGNING_SPACE, CERTIFICATES_SPACE, APPLICATIONS_SPACE].contains(&space)
         || CONFIGURATION_SPACES.contains(&space)
         || SPACES_NAMING_CHUNKS.contains(&space)
         || BOOKKEEPING_SPACES.contains(&space)

@@ -56,6 +56,9 @@ impl FormatLevel {
     /// Commits that append to a value instead of replacing it.
     pub const APPEND_STEPS: Self = Self(5);
 
+    /// Certificates for visitors, in a space that a node of level 4 would not protect.
+    pub const VISITOR_CERTIFICATES: Self = Self(5);
+
     /// The tombstones of deleted trees.
     pub const TREE_TOMBSTONES: Self = Self(5);
 

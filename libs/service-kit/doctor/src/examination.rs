@@ -112,7 +112,7 @@ fn without_small_lags(mut health: ClusterHealth, lag_entries_min: u64) -> Cluste
 }
 
 fn data_finding(KindFinding { finding, .. }: KindFinding) -> DoctorFinding {
-    match finding.is_loss {
+    match finding.is_loss || finding.is_outage {
         true => DoctorFinding::bad("data", finding.problem, finding.advice),
         false => DoctorFinding::warning("data", finding.problem, finding.advice),
     }

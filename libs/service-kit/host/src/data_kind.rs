@@ -208,6 +208,9 @@ impl DamagedKey {
 pub struct DataFinding {
     /// Whether data cannot be read. `flotilla status` then exits with 1.
     pub is_loss: bool,
+    /// Whether clients fail although nothing is lost. `flotilla doctor` rates that as bad.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_outage: bool,
     /// What is wrong.
     pub problem: String,
     /// What to do about it.
@@ -217,7 +220,12 @@ pub struct DataFinding {
 impl DataFinding {
     /// A problem that has cost no data yet.
     pub fn warning(problem: impl Into<String>, advice: impl Into<String>) -> Self {
-        Self { is_loss: false, problem: problem.into(), advice: advice.into() }
+        Self { is_loss: false, is_outage: false, problem: problem.into(), advice: advice.into() }
+    }
+
+    /// A problem that makes clients fail.
+    pub fn outage(problem: impl Into<String>, advice: impl Into<String>) -> Self {
+        Self { is_outage: true, ..Self::warning(problem, advice) }
     }
 
     /// Data that cannot be read.
