@@ -103,6 +103,7 @@ async fn health_by_name(
     params: ConsulQueryParams,
     headers: HeaderMap,
 ) -> Result<Response, ConsulApiError> {
+    caller.allowed.check_service(&name)?;
     let aggregate = move |known: RegistrySnapshot| {
         let visible = visible_instances(&known.programs, &caller).into_iter();
         let (statuses, rows): (Vec<_>, Vec<_>) =

@@ -154,6 +154,7 @@ async fn register_check(
             (CheckOwner::from_instance(&program), program.machine_name())
         }
         None => {
+            caller.allowed.check_all_services()?;
             more.insert(CALLER.to_owned(), json!(caller.node));
             (CheckOwner { service: None, from_instance: caller.node.clone() }, caller.node.clone())
         }

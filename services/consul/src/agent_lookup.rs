@@ -45,8 +45,10 @@ pub(crate) fn visible_instances<'a>(
     programs: &'a [InstanceWithHealth],
     caller: &CallerMachine,
 ) -> Vec<&'a InstanceWithHealth> {
-    let is_visible =
-        |program: &&InstanceWithHealth| [NODE, &caller.node].contains(&consul_node_name(program));
+    let is_visible = |program: &&InstanceWithHealth| {
+        [NODE, &caller.node].contains(&consul_node_name(program))
+            && caller.allowed.includes(&program.instance.service)
+    };
     let mut visible: Vec<&InstanceWithHealth> = programs.iter().filter(is_visible).collect();
     visible.sort_indirect_by_key(|program| instance_rank(program, caller));
     visible
@@ -215,6 +217,9 @@ pub(crate) fn visible_machines<'a>(
     known: &'a RegistrySnapshot,
     caller: &CallerMachine,
 ) -> Vec<(&'a str, &'a str, &'a CheckWithResult)> {
+    if caller.allowed.check_all_services().is_err() {
+        return Vec::new();
+    }
     let machines =
         [NODE, &caller.node].collect_set().into_iter().filter_map(|name| known.machines.get_key_value(name));
     let checks = machines.flat_map(|(name, machine)| {

@@ -132,6 +132,7 @@ async fn register_service(
     let replaces_checks = parse_bool_param(&params, "replace-existing-checks")?;
     let request = RegisterServiceRequest::parse(&body, &caller)?;
     let RegisterServiceRequest { service, id, checks, .. } = &request;
+    caller.allowed.check_service(service)?;
     let mut others = cached_services(&state.catalogue, &caller, id);
     others.retain(|other| other.instance.service != *service && is_agent_entry(&other.more));
     let (renamed, foreign): (Vec<InstanceWithHealth>, Vec<InstanceWithHealth>) = others

@@ -3,6 +3,7 @@
 //! In Consul each machine has its own agent, and IDs, node checks and maintenance are local to it. Here all machines share one
 //! agent, so the source address of a request takes that role.
 
+use crate::permission::RegistrationFilter;
 use crate::response::ConsulApiError;
 use crate::rows::NODE;
 use crate::state::ConsulApiState;
@@ -30,6 +31,8 @@ pub(crate) struct CallerMachine {
     /// The machine's name in the registry: `flotilla@ADDRESS`, or `flotilla` in a cluster on `localhost`.
     pub(crate) node: String,
     pub(crate) address: IpAddr,
+    /// Other services do not exist for this caller, whatever their IDs.
+    pub(crate) allowed: RegistrationFilter,
 }
 
 /// The machine of this node, and so of its callers on `localhost`.
@@ -47,7 +50,7 @@ impl FromRequestParts<ConsulApiState> for CallerMachine {
             let own = state.host.shared::<LocalMachineName>();
             node.clone_from(own.0.get_or_try_init(|| resolve_local_machine(&state.host)).await?);
         }
-        Ok(Self { node, address })
+        Ok(Self { node, address, allowed: RegistrationFilter::of_request(parts) })
     }
 }
 
@@ -92,6 +95,7 @@ mod tests {
         let caller = |address: &str| CallerMachine {
             node: machine_name_for_host(address),
             address: address.parse().unwrap(),
+            allowed: RegistrationFilter::default(),
         };
         let addresses = ["10.0.0.2", "[fd00::2]", "127.0.0.1", "db"];
         assert_eq!(

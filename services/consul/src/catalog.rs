@@ -8,6 +8,7 @@ use crate::listing::{
     ListingPart, ListingScope, NAME_OVERHEAD_BYTES, ObjectListing, RankedMembers, encode_pages, filter_rows,
     find_node, query_array,
 };
+use crate::permission::RegistrationFilter;
 use crate::query::ConsulQueryParams;
 use crate::response::{BlockingQueryResponse, ConsulApiError};
 use crate::rows::{
@@ -79,7 +80,7 @@ async fn list_services(
     let here = visitor.local.ip();
     let encode_whole = |known: &RegistrySnapshot| {
         let mut services = TagsByService::new();
-        add_services(&mut services, &params, known, here).map(|_| json!(services).to_string())
+        add_services(&mut services, &state.allowed, &params, known, here).map(|_| json!(services).to_string())
     };
     let read = |source| read_services(&state, source, &params, here);
     state
@@ -96,7 +97,8 @@ async fn read_services(
     here: IpAddr,
 ) -> Result<JsonListing, ConsulApiError> {
     let mut services = TagsByService::new();
-    let mut add_page = |page: RegistrySnapshot| add_services(&mut services, params, &page, here);
+    let mut add_page =
+        |page: RegistrySnapshot| add_services(&mut services, &state.allowed, params, &page, here);
     let memory = summarize_pages(&state.reads, source.instance_pages(None), &mut add_page).await?;
     let members =
         stream::iter(services).map(|(name, tags)| Ok(vec![format!("{}:{}", json!(name), json!(tags))]));
@@ -106,6 +108,7 @@ async fn read_services(
 /// Returns how many bytes `services` has grown by.
 fn add_services(
     services: &mut TagsByService,
+    allowed: &RegistrationFilter,
     params: &ConsulQueryParams,
     known: &RegistrySnapshot,
     here: IpAddr,
@@ -114,7 +117,8 @@ fn add_services(
     if filter.is_none() && params.get("node-meta").is_none() && !is_for_peer(params) {
         services.entry("consul".to_owned()).or_default();
     }
-    for program in known.programs.iter().filter(|program| matches_query(params, program, known)) {
+    let programs = known.programs.iter().filter(|program| allowed.includes(&program.instance.service));
+    for program in programs.filter(|program| matches_query(params, program, known)) {
         let row = catalog_service_row(program, known, here);
         if let Some(filter) = &filter
             && !filter.evaluate(&row).map_err(ConsulApiError::bad_request)?

@@ -20,7 +20,8 @@ const PRETTY_BYTES_MAX: u64 = 1 << 20;
 const TENANCY: [(&str, &str, &str); 2] =
     [("ns", "X-Consul-Namespace", "Namespace"), ("partition", "X-Consul-Partition", "Partition")];
 
-/// Rejects parameters that no route supports, and applies `cached` and `pretty` to the response. Extracting [`ConsulQueryParams`] checks
+/// Rejects paths outside the token's scopes and parameters that no route supports,
+/// and applies `cached` and `pretty` to the response. Extracting [`ConsulQueryParams`] checks
 /// `dc`.
 pub(crate) async fn apply_common_params(
     state: ConsulApiState,
@@ -28,6 +29,7 @@ pub(crate) async fn apply_common_params(
     request: Request,
     next: Next,
 ) -> Result<Response, ConsulApiError> {
+    state.allowed.check_path(request.uri().path())?;
     validate_common_params(&params, request.headers())?;
     // Like Consul, every route ignores the content type.
     BodyFormats::ANY

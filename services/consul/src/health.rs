@@ -63,6 +63,8 @@ pub(crate) async fn query_service_instances(
     service: &str,
     rows_of: impl Fn(&InstanceWithHealth, &RegistrySnapshot) -> Vec<Value> + Send + Sync + 'static,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
+    let allowed = caller.allowed.clone();
+    allowed.check_service(service)?;
     let has_other_spelling = state.catalogue.service_spellings(service).iter().any(|name| name != service);
     let (of, name) = (
         if has_other_spelling { RegistryQueryScope::All } else { RegistryQueryScope::Service(service) },
@@ -72,7 +74,9 @@ pub(crate) async fn query_service_instances(
     let own_near = near.map(str::to_owned);
     let encode = move |part: ListingPart<'_>| {
         let ListingPart { params, known, .. } = part;
-        let named = known.programs.iter().filter(|program| program.instance.service.to_lowercase() == name);
+        let named = known.programs.iter().filter(|program| {
+            program.instance.service.to_lowercase() == name && allowed.includes(&program.instance.service)
+        });
         let mut programs: Vec<&InstanceWithHealth> =
             named.filter(|program| matches_query(params, program, known)).collect();
         if let Some(near) = own_near.as_deref() {

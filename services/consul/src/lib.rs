@@ -29,6 +29,7 @@ mod kv_ops;
 mod kv_read;
 mod listing;
 mod locks;
+mod permission;
 mod query;
 mod response;
 mod retry_queues;

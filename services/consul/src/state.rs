@@ -2,6 +2,7 @@
 
 use crate::check_owner::CheckOwner;
 use crate::kv_read::{KvReadSummary, WHOLE_LISTING_DIVISOR};
+use crate::permission::RegistrationFilter;
 use crate::query::{BlockingQuery, ConsulQueryParams, compute_index, hash_json, next_change_count};
 use crate::response::{BlockingQueryResponse, ConsulApiError};
 use crate::retry_queues::ConflictRetryLocks;
@@ -46,6 +47,8 @@ pub(crate) struct ConsulApiState {
     /// In a request's state: its target, and the address at which it arrived.
     uri: Uri,
     local_ip: Option<IpAddr>,
+    /// In a request's state: the services that its token reaches.
+    pub(crate) allowed: RegistrationFilter,
 }
 
 /// How long a lookup waits for the catalogue to show a new registration before it lists the whole registry.
@@ -76,7 +79,13 @@ impl FromRequestParts<Self> for ConsulApiState {
     async fn from_request_parts(head: &mut Parts, state: &Self) -> Result<Self, Infallible> {
         let reads = state.reads.with_holder(head.extensions.get_or_insert_default::<BudgetHolder>());
         let local_ip = head.extensions.get::<HttpPeer>().map(|peer| peer.local.ip());
-        Ok(Self { reads, uri: head.uri.clone(), local_ip, ..state.clone() })
+        Ok(Self {
+            reads,
+            uri: head.uri.clone(),
+            local_ip,
+            allowed: RegistrationFilter::of_request(head),
+            ..state.clone()
+        })
     }
 }
 
@@ -95,6 +104,7 @@ impl ConsulApiState {
             catalogue_id: rand::random(),
             uri: Uri::default(),
             local_ip: None,
+            allowed: RegistrationFilter::default(),
         }
     }
 
@@ -171,7 +181,7 @@ impl ConsulApiState {
 
     /// Requests with the same key may share a response.
     pub(crate) fn listing_key(&self, params: &ConsulQueryParams) -> String {
-        format!("{:?}", (self.uri.path(), self.local_ip, params.selectors()))
+        format!("{:?}", (self.uri.path(), self.local_ip, params.selectors(), self.allowed.listing_key()))
     }
 
     pub(crate) async fn respond_with(

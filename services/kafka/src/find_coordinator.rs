@@ -23,6 +23,13 @@ pub(crate) async fn find_coordinator(
     context: &RequestContext,
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
+    if let Some((error_code, error)) = find_refusal(context, &request) {
+        return FindCoordinatorResponse {
+            error_code,
+            error_message: Some(error.message),
+            ..Default::default()
+        };
+    }
     let key = match request.key_type {
         GROUP => Ok(crate::group::routing_key(&request.key)),
         TRANSACTION => Ok(crate::transaction::record_key(&request.key)),
@@ -35,5 +42,22 @@ pub(crate) async fn find_coordinator(
             FindCoordinatorResponse { node_id: broker.id, host, port, ..Default::default() }
         }
         Err(error_code) => FindCoordinatorResponse { error_code, ..Default::default() },
+    }
+}
+
+/// Refuses an id outside the caller's scopes. The coordinator would do so too, but its responses cannot say why.
+fn find_refusal(
+    context: &RequestContext,
+    request: &FindCoordinatorRequest,
+) -> Option<(ErrorCode, proto::Error)> {
+    let (caller, id) = (&context.caller, request.key.as_str());
+    match request.key_type {
+        _ if caller.scopes().is_empty() => None,
+        GROUP => Some((ErrorCode::GroupAuthorizationFailed, caller.may_use_consumer_group(id).err()?)),
+        TRANSACTION if caller.may_see_topic(id).is_err() => {
+            let action = format!("use the transactional id {}", access::display_key(id.as_bytes()));
+            Some((ErrorCode::TransactionalIdAuthorizationFailed, caller.refusal(&action)))
+        }
+        _ => None,
     }
 }

@@ -15,9 +15,10 @@ use crate::partition_lookup::{PartitionLookup, wire_offset};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use service_host::Failure;
+use service_host::{Failure, Right};
 use service_partitions::{AppendOrderingGuard, Error, Log, Partition, PendingAppend};
 use std::collections::HashSet;
+use std::iter::repeat_n;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
@@ -151,7 +152,20 @@ impl ProducePipeline {
             version: context.version,
             has_transactional_id: request.transactional_id.is_some(),
         };
-        let validated = validate_batches(&context.broker.host, rules, batches).await?;
+        let mut validated = validate_batches(&context.broker.host, rules, batches).await?;
+        // One message is enough, and a request may name very many partitions.
+        let mut names = request.topics.iter().flat_map(|topic| repeat_n(&topic.name, topic.partitions.len()));
+        for (index, valid) in validated.iter_mut().enumerate() {
+            if let Err(rejection) = valid
+                && rejection.error_code == ErrorCode::TopicAuthorizationFailed
+            {
+                let refusal = names
+                    .nth(index)
+                    .and_then(|name| context.caller.may_access_topic(Right::Write, name).err());
+                rejection.error_message = refusal.map(|error| error.message);
+                break;
+            }
+        }
         if validated.iter().any(|valid| valid.as_ref().is_err_and(|rejection| rejection.is_overload)) {
             self.is_broken.send_replace(true);
         }

@@ -4,7 +4,7 @@ use crate::address::TopicAddress;
 use crate::permission::TopicAction;
 use crate::request::SubscribeRequest;
 use crate::store::TopicStore;
-use service_host::Problem;
+use service_host::{Problem, Right};
 
 /// Records that a subscriber is done with a message and all before it; in a group, with that one only.
 pub(crate) async fn acknowledge(
@@ -14,6 +14,7 @@ pub(crate) async fn acknowledge(
     number: u64,
 ) -> Result<(), Problem> {
     TopicAction::Consume.authorize(&address.caller, &address.topic)?;
+    address.caller.may_access_topic(Right::Write, &address.topic)?;
     match (&wanted.group, &wanted.subscriber) {
         (Some(group), _) => store.acknowledge_in_group(address, group, number).await,
         (None, Some(subscriber)) => store.advance_position(address, subscriber, number).await,

@@ -1,4 +1,5 @@
 //! What a token may do on a topic, be it live or persistent. Every transport asks here, by parsing a topic's address.
+//! A token with scopes needs one for the channel, and one for the topic too wherever records are stored or read.
 
 use crate::setting::{is_pattern, pattern_prefix};
 use access::PermissionTarget;
@@ -34,15 +35,17 @@ impl TopicAction {
     pub(crate) fn authorize(self, caller: &Caller, name: &str) -> Result<(), Error> {
         match self {
             Self::Subscribe if is_pattern(name) => caller.may(Right::Read, SERVICE),
-            Self::Subscribe => caller.may_access_topic(Right::Read, name),
+            Self::Subscribe => caller.may_access_channel(Right::Read, name),
             // Only the receivers of a request know its inbox, and they may answer whatever their scope.
             Self::Publish if is_request_inbox(name) => Ok(()),
-            Self::Publish => caller.may_append_to_topic(name),
+            Self::Publish => caller.may_publish_to_channel(name),
             // A pattern needs the permission for all topics that it may cover.
-            Self::Consume | Self::Retain | Self::Configure => [name]
-                .into_iter()
-                .chain(pattern_prefix(name))
-                .try_for_each(|name| caller.may_access_topic(Right::Write, name)),
+            Self::Consume | Self::Retain | Self::Configure => {
+                [name].into_iter().chain(pattern_prefix(name)).try_for_each(|name| {
+                    caller.may_access_channel(Right::Write, name)?;
+                    if self == Self::Configure { caller.may_access_topic(Right::Write, name) } else { Ok(()) }
+                })
+            }
         }
     }
 }

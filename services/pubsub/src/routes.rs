@@ -118,7 +118,7 @@ async fn get_retained_message(
     Extension(caller): RequestCaller,
     Path(topic): Path<String>,
 ) -> Result<Bytes, Problem> {
-    caller.may_access_topic(Read, &topic)?;
+    caller.may_access_channel(Read, &topic)?;
     topics
         .retained_message(&topic)
         .await?

@@ -17,7 +17,7 @@ use axum::http::StatusCode;
 use common::btree::CollectBTree;
 use futures_util::future::try_join_all;
 use service_bus_engine::{OverflowPolicy, QueueLimits, Subscriber, SubscriberEvent, SubscriptionPermit};
-use service_host::Problem;
+use service_host::{Problem, Right};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -128,6 +128,8 @@ impl Subscription {
         let Some(topic) = Box::pin(store.describe(&self.address)).await? else {
             return self.follow_live_topic(progress).await;
         };
+        let right = if member.is_some() { Right::Write } else { Right::Read };
+        self.address.caller.may_access_topic(right, &self.address.topic)?;
         let Some(member) = member else { return self.follow_log(topic.log, progress).await };
         // A group that was live starts where the log did: this node may have learned of the setting long after the publishers.
         let live_until = progress.positions.get_mut(&0).map(|position| position.last_in(topic.log));

@@ -2,6 +2,7 @@
 
 mod instances;
 mod owner_file;
+mod registry_api;
 mod run;
 mod script_check;
 

@@ -4,6 +4,7 @@
 //! Each node serves all of it: `/v1/registry`, `flotilla registry` and the console's page. Only the last hour's health history
 //! lives in the nodes' memory.
 
+mod change;
 mod command;
 mod compat;
 mod history;

@@ -1,5 +1,6 @@
 //! The registry over HTTP: `/v1/registry/{service}/{instance}`.
 
+use crate::change::InstanceChange;
 use crate::history::{HealthHistory, SharedHealthHistory};
 use crate::history_recorder::HISTORY_PATH;
 use crate::listing::{InstanceLister, READS};
@@ -10,10 +11,10 @@ use axum::{Extension, Json};
 use client::Error;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use service_host::Right::{Read, Write};
 use service_host::{
-    BodyContentDoc, BudgetHolder, Host, JsonBody, MemoryClass, Problem, Routes, summarize_pages,
+    BodyContentDoc, BudgetHolder, Caller, Host, JsonBody, MemoryClass, Problem, Routes, summarize_pages,
 };
 use service_registry_engine::{
     Check, CheckOptions, CheckResult, CheckSubject, HealthStatus, Instance, InstanceWithHealth, Registration,
@@ -108,19 +109,45 @@ pub(crate) fn routes(catalogue: &Arc<RegistryCache>, history: &SharedHealthHisto
         )
         .body_bytes_max(BODY_BYTES_MAX)
         .route(&format!("GET {HISTORY_PATH}"), Read, get_history, "getHistory", "Show the last hour's health")
+        .route(
+            "POST /-/instances/changes",
+            Write,
+            change_instance,
+            "changeInstance",
+            "Execute a command's change",
+        )
+        .body_bytes_max(BODY_BYTES_MAX)
         .with_handler_extension(catalogue)
         .with_handler_extension(history)
 }
 
-async fn get_history(Extension(history): Extension<SharedHealthHistory>) -> Json<HealthHistory> {
-    Json(history.lock().clone())
+async fn get_history(
+    caller: Extension<Caller>,
+    Extension(history): Extension<SharedHealthHistory>,
+) -> Json<HealthHistory> {
+    let mut history = history.lock().clone();
+    history.services.retain(|service, _| caller.reaches_registration(Read, service));
+    Json(history)
+}
+
+async fn change_instance(
+    caller: Extension<Caller>,
+    State(host): State<Host>,
+    JsonBody(change): JsonBody<InstanceChange>,
+) -> Result<Json<Value>, Problem> {
+    caller.may_access_registration(Write, &change.service)?;
+    let outcome = change.execute(registry_client(&host)).await?;
+    Ok(Json(json!(outcome)))
 }
 
 fn registry_client(host: &Host) -> Registry {
     Registry::new(host.space())
 }
 
-async fn list_services(State(host): State<Host>) -> Result<Json<BTreeMap<String, ServiceSummary>>, Problem> {
+async fn list_services(
+    caller: Extension<Caller>,
+    State(host): State<Host>,
+) -> Result<Json<BTreeMap<String, ServiceSummary>>, Problem> {
     let mut services = BTreeMap::<String, ServiceSummary>::new();
     let pages = RegistrySource::Cluster(host.space()).registration_pages();
     let account = host.memory().account(READS, MemoryClass::Read);
@@ -128,6 +155,9 @@ async fn list_services(State(host): State<Host>) -> Result<Json<BTreeMap<String,
         let mut bytes = 0;
         for program in page.programs {
             let Instance { service, registration, .. } = program.instance;
+            if !caller.reaches_registration(Read, &service) {
+                continue;
+            }
             let listed = services.entry(service).or_insert_with_key(|name| {
                 bytes += size_of::<(String, ServiceSummary)>() + name.len();
                 ServiceSummary::default()
@@ -148,49 +178,59 @@ async fn list_services(State(host): State<Host>) -> Result<Json<BTreeMap<String,
 }
 
 async fn list_instances(
+    caller: Extension<Caller>,
     Extension(catalogue): Extension<Arc<RegistryCache>>,
     State(host): State<Host>,
     Path(service): Path<String>,
     Query(query): Query<ListInstancesQuery>,
     Extension(holder): Extension<BudgetHolder>,
 ) -> Result<Response, Problem> {
+    caller.may_access_registration(Read, &service)?;
     let ListInstancesQuery { tag, passing, watch } = query;
     let lister = InstanceLister { host, holder, catalogue, service, tag, only_passing: passing };
     Ok(if watch { lister.watch() } else { lister.list().await? })
 }
 
 async fn get_instance(
+    caller: Extension<Caller>,
     State(host): State<Host>,
     Path((service, instance)): Path<(String, String)>,
 ) -> Result<Json<InstanceWithHealth>, Problem> {
+    caller.may_access_registration(Read, &service)?;
     let found = registry_client(&host).instance_with_health(&service, &instance).await?;
     found.map(Json).ok_or_else(|| unknown_instance_error(&service, &instance))
 }
 
 async fn register_instance(
+    caller: Extension<Caller>,
     State(host): State<Host>,
     Path((service, instance)): Path<(String, String)>,
     Query(params): Query<OwnerQueryParams>,
     JsonBody(registration): JsonBody<Registration>,
 ) -> Result<NoContent, Problem> {
+    caller.may_access_registration(Write, &service)?;
     params.client_for_owner(&host)?.register(&service, &instance, &registration).await?;
     Ok(NoContent)
 }
 
 async fn heartbeat_instance(
+    caller: Extension<Caller>,
     State(host): State<Host>,
     Path((service, instance)): Path<(String, String)>,
     Query(params): Query<OwnerQueryParams>,
 ) -> Result<NoContent, Problem> {
+    caller.may_access_registration(Write, &service)?;
     let renewed = params.client_for_owner(&host)?.heartbeat(&service, &instance).await?;
     renewed.map(|_| NoContent).ok_or_else(|| unknown_instance_error(&service, &instance))
 }
 
 async fn deregister_instance(
+    caller: Extension<Caller>,
     State(host): State<Host>,
     Path((service, instance)): Path<(String, String)>,
     Query(DeregisterParams { owner, force }): Query<DeregisterParams>,
 ) -> Result<NoContent, Problem> {
+    caller.may_access_registration(Write, &service)?;
     let registry = OwnerQueryParams { owner }.client_for_owner(&host)?;
     let is_removed = match force {
         true => registry.force_deregister(&service, &instance).await?,
@@ -200,11 +240,13 @@ async fn deregister_instance(
 }
 
 async fn put_check(
+    caller: Extension<Caller>,
     State(host): State<Host>,
     Path((service, instance, name)): Path<(String, String, String)>,
     Query(params): Query<OwnerQueryParams>,
     body: Bytes,
 ) -> Result<NoContent, Problem> {
+    caller.may_access_registration(Write, &service)?;
     validate_printable("check", &name)?;
     let PutCheckBody { check, options } =
         parse_check(&body).map_err(|error| Problem::bad_request(format!("no check: {error}")))?;
@@ -234,10 +276,12 @@ fn parse_check(body: &[u8]) -> Result<PutCheckBody, serde_json::Error> {
 }
 
 async fn remove_check(
+    caller: Extension<Caller>,
     State(host): State<Host>,
     Path((service, instance, name)): Path<(String, String, String)>,
     Query(params): Query<OwnerQueryParams>,
 ) -> Result<NoContent, Problem> {
+    caller.may_access_registration(Write, &service)?;
     let exists = params
         .client_for_owner(&host)?
         .remove_check(CheckSubject::Program(&service, &instance), &name)
@@ -246,11 +290,13 @@ async fn remove_check(
 }
 
 async fn report_check(
+    caller: Extension<Caller>,
     State(host): State<Host>,
     Path((service, instance, name, status)): Path<(String, String, String, HealthStatus)>,
     Query(params): Query<OwnerQueryParams>,
     output: String,
 ) -> Result<NoContent, Problem> {
+    caller.may_access_registration(Write, &service)?;
     let (subject, finding) = (CheckSubject::Program(&service, &instance), CheckResult::new(status, output));
     let exists = params.client_for_owner(&host)?.report(subject, &name, &finding).await?;
     exists.then_some(NoContent).ok_or_else(|| unknown_check_error(&name))

@@ -117,6 +117,7 @@ pub(crate) async fn commit_offsets(
     };
     let log = Log::of(&host);
     let topic = open_topic(&log, &caller, Right::Read, &name).await?;
+    caller.may_use_consumer_group(&group)?;
     check_topic_id(&topic, commit.topic_id)?;
     let partitions = offsets.keys().map(|index| Partition::new(topic.clone(), *index).map_err(to_problem));
     let bounds = read_bounds(&log, &partitions.collect::<Result<Vec<_>, _>>()?).await?;

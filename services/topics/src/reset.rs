@@ -84,6 +84,7 @@ async fn commit_reset(
         transaction = transaction.put(offset_key(group, &topic.name, target.partition), value);
     }
     log.groups().renew(topic, group).await;
+    caller.may_use_consumer_group(group)?;
     let mut retries = host.client().conflict_retries("reset a group's offsets");
     loop {
         retries.begin_attempt().await?;

@@ -35,6 +35,15 @@ impl Caller {
             .unwrap_or_else(|| self.may(needs, PermissionTarget::Anything))
     }
 
+    /// As [`may_access_registration`](Self::may_access_registration), for filtering long listings: it builds no message.
+    #[doc(hidden)]
+    pub fn reaches_registration(&self, needs: Right, service: &str) -> bool {
+        match self.scopes() {
+            [] => self.may(needs, PermissionTarget::Anything).is_ok(),
+            scopes => ScopedResource::Registration(service).is_allowed(self.name(), scopes, needs.into()),
+        }
+    }
+
     /// As [`may`](Self::may) for a service, but refuses a scope for only some of its resources.
     ///
     /// # Errors

@@ -32,6 +32,10 @@ pub(crate) enum ScopedResource<'a> {
 }
 
 impl ScopedResource<'_> {
+    pub(crate) fn is_allowed(self, token: &str, scopes: &[ServiceScope], action: ResourceAction) -> bool {
+        scopes.iter().any(|scope| scope.role().allows(action) && self.is_in(scope, token))
+    }
+
     /// Checks the `scopes` of the token called `token`, and returns the reason for a refusal.
     pub(crate) fn check(
         self,
@@ -39,7 +43,7 @@ impl ScopedResource<'_> {
         scopes: &[ServiceScope],
         action: ResourceAction,
     ) -> Result<(), String> {
-        if scopes.iter().any(|scope| scope.role().allows(action) && self.is_in(scope, token)) {
+        if self.is_allowed(token, scopes, action) {
             return Ok(());
         }
         if action == ResourceAction::Administer {

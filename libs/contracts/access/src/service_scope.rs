@@ -60,7 +60,11 @@ impl ServiceScope {
 
     /// The services that admit its token.
     pub(crate) fn endpoints(&self) -> impl Iterator<Item = &str> {
-        let listed: Option<&[&str]> = endpoints_of(&self.service);
+        let listed: Option<&[&str]> = match (self.service(), self.role) {
+            // Consul's port admits only writers.
+            (REGISTRY, AssignableTokenRole::Read) => None,
+            (service, _) => endpoints_of(service),
+        };
         listed.into_iter().flatten().copied().chain(listed.is_none().then_some(self.service()))
     }
 

@@ -148,9 +148,12 @@ async fn delete(
     }
     let unknown = || AdminError::new(ErrorCode::UnknownTopicId, "no topic has this id");
     let topic = found.ok_or_else(unknown)?;
-    context
-        .authorize_topic(Right::Write, &topic.name)
-        .map_err(|code| AdminError::new(code, "the token may not delete this topic"))?;
+    context.authorize_topic(Right::Write, &topic.name).map_err(|code| {
+        AdminError::new(
+            code,
+            format!("the token {} may not delete the topic with this id", context.caller.name()),
+        )
+    })?;
     match log.delete_exact_topic(&topic).await {
         Ok(()) => Ok(topic.name.clone()),
         Err(LogError::UnknownTopic(_)) => Err(unknown()),

@@ -1,6 +1,6 @@
 //! Who may use a group. Tokens name topics and not groups, so a group belongs to its topics: those that its members subscribe
 //! to, or did when it last had members, and those committed since. A request needs a token that reads all of them.
-//! Its offsets also have [owners](service_partitions::GroupIndex::authorize).
+//! A token with scopes must also cover the group's id. Its offsets also have [owners](service_partitions::GroupIndex::authorize).
 
 use super::coordinator::with_group;
 use super::loaded::LoadedGroup;
@@ -28,11 +28,15 @@ pub(crate) fn check_group_id(group_id: &str) -> Result<(), ErrorCode> {
     if (1..=GROUP_ID_BYTES_MAX).contains(&group_id.len()) { Ok(()) } else { Err(ErrorCode::InvalidGroupId) }
 }
 
-/// Refuses a token that only sends, even for a group without topics.
-pub(crate) fn authorize_consumer(caller: &Caller) -> Result<(), ErrorCode> {
-    caller
-        .may(Right::Read, PermissionTarget::Service("kafka"))
-        .map_err(|_| ErrorCode::GroupAuthorizationFailed)
+/// Refuses a token that only sends or does not cover the id, even for a group without topics.
+pub(super) fn check_consumer(caller: &Caller, group_id: &str) -> Result<(), proto::Error> {
+    caller.may(Right::Read, PermissionTarget::Service("kafka"))?;
+    caller.may_use_consumer_group(group_id)
+}
+
+/// As `check_consumer`, for a response without a message.
+pub(crate) fn authorize_consumer(caller: &Caller, group_id: &str) -> Result<(), ErrorCode> {
+    check_consumer(caller, group_id).map_err(|_| ErrorCode::GroupAuthorizationFailed)
 }
 
 /// Refuses a token that never deletes.
@@ -44,7 +48,6 @@ pub(super) fn authorize_group<'a>(
     caller: &Caller,
     topics: impl IntoIterator<Item = &'a String>,
 ) -> Result<(), ErrorCode> {
-    authorize_consumer(caller)?;
     let may_read = |topic: &String| caller.may_access_topic(Right::Read, topic).is_ok();
     if topics.into_iter().all(may_read) { Ok(()) } else { Err(ErrorCode::GroupAuthorizationFailed) }
 }
@@ -104,7 +107,7 @@ async fn with_authorization<T: Send + 'static>(
     growth: Option<GroupGrowth>,
     work: impl FnOnce(&mut LoadedGroup) -> Result<T, ErrorCode> + Send + 'static,
 ) -> Result<(T, GroupFence), ErrorCode> {
-    authorize_consumer(&context.caller)?;
+    authorize_consumer(&context.caller, group_id)?;
     check_group_id(group_id)?;
     let caller = context.caller.clone();
     let authorized_work = move |loaded: &mut LoadedGroup| {

@@ -1,6 +1,8 @@
 //! DescribeGroups, ListGroups and DeleteGroups. A group that has offsets but no record, as a Rust program's does, is empty.
 
-use super::access::{authorize_deletion, authorize_group, authorize_offsets, with_authorized_group};
+use super::access::{
+    authorize_consumer, authorize_deletion, authorize_group, authorize_offsets, with_authorized_group,
+};
 use super::offsets::{OffsetStore, StoredOffset, delete_offsets};
 use super::protocols::GroupMachine;
 use super::quota::delete_with_charge;
@@ -126,6 +128,7 @@ async fn authorized_offsets(
     context: &RequestContext,
     group_id: &str,
 ) -> Result<Vec<StoredOffset>, ErrorCode> {
+    authorize_consumer(&context.caller, group_id)?;
     let offsets = OffsetStore::of(&context.broker.host).read_all(group_id, &context.memory).await?;
     authorize_group(&context.caller, offsets.iter().map(|offset| &offset.key.topic))?;
     Ok(offsets)
@@ -151,14 +154,16 @@ pub(crate) async fn list_groups(context: &RequestContext, request: ListGroupsReq
 
 async fn coordinated_groups(context: &RequestContext) -> Result<Vec<ListedGroup>, client::Error> {
     let RequestContext { broker, caller, .. } = context;
-    let is_coordinated = |group_id: &str| broker.is_coordinator_of(routing_key(group_id).as_bytes());
-    let is_wanted =
-        |key: &OffsetKey| is_coordinated(&key.group) && authorize_group(caller, [&key.topic]).is_ok();
+    let is_listed = |group_id: &str| {
+        broker.is_coordinator_of(routing_key(group_id).as_bytes())
+            && authorize_consumer(caller, group_id).is_ok()
+    };
+    let is_wanted = |key: &OffsetKey| is_listed(&key.group) && authorize_group(caller, [&key.topic]).is_ok();
     let with_offsets = OffsetStore::of(&broker.host).group_ids(is_wanted).await?;
     let mut groups = with_offsets.into_iter().map(|id| (id, Default::default())).collect_map();
     let mut scan = GroupStore::of(&broker.host).scan();
     while let Some(records) = scan.next_page().await? {
-        for record in records.into_iter().filter(|record| is_coordinated(&record.group_id)) {
+        for record in records.into_iter().filter(|record| is_listed(&record.group_id)) {
             let GroupSummary { state, protocol_type, topics, .. } = record.summary;
             match authorize_group(caller, &topics) {
                 Ok(()) => groups.insert(record.group_id, (state, protocol_type, record.consumer.is_some())),

@@ -1,6 +1,6 @@
 //! ConsumerGroupHeartbeat and ConsumerGroupDescribe: the requests of the consumer protocol.
 
-use super::access::{authorize_consumer, authorize_new_member, with_authorized_group, with_growing_group};
+use super::access::{authorize_new_member, check_consumer, with_authorized_group, with_growing_group};
 use super::admin_api::{GROUP_OPERATIONS, distinct};
 use super::consumer::{ConsumerGroup, ConsumerHeartbeat, HeartbeatReply, JOIN_EPOCH, STATIC_LEAVE_EPOCH};
 use super::loaded::LoadedGroup;
@@ -146,7 +146,8 @@ async fn heartbeat(
     context: &RequestContext,
     request: ConsumerGroupHeartbeatRequest,
 ) -> Result<HeartbeatReply, HeartbeatError> {
-    authorize_consumer(&context.caller)?;
+    check_consumer(&context.caller, &request.group_id)
+        .map_err(|error| HeartbeatError::new(ErrorCode::GroupAuthorizationFailed, error.message))?;
     check_fields(&request).map_err(|message| HeartbeatError::new(ErrorCode::InvalidRequest, message))?;
     let (group_id, epoch, caller) = (request.group_id.clone(), request.member_epoch, context.caller.clone());
     if epoch == JOIN_EPOCH {
@@ -219,8 +220,10 @@ fn parse_heartbeat(
         return Err(ErrorCode::GroupMaxSizeReached.into());
     }
     for name in names() {
-        let refuse = |code| HeartbeatError::new(code, format!("the token may not read the topic {name}"));
-        context.authorize_topic(Right::Read, name).map_err(refuse)?;
+        context
+            .caller
+            .may_access_topic(Right::Read, name)
+            .map_err(|error| HeartbeatError::new(ErrorCode::TopicAuthorizationFailed, error.message))?;
     }
     if let Some(pattern) = request.subscribed_topic_regex.as_ref().filter(|pattern| !pattern.is_empty()) {
         compile_pattern(pattern)

@@ -1,6 +1,8 @@
 //! JoinGroup, SyncGroup, Heartbeat and LeaveGroup: the requests with which members share out their work.
 
-use super::access::{authorize_group, authorize_new_member, with_authorized_group, with_growing_group};
+use super::access::{
+    authorize_consumer, authorize_group, authorize_new_member, with_authorized_group, with_growing_group,
+};
 use super::machine::{ClaimedMemberIdentity, JoinRequest, JoinedGeneration, SyncRequest};
 use super::protocols::GroupMachine;
 use super::record::{GROUP_BYTES_MAX, MEMBERS_BYTES_MAX, MemberProtocol, MemberRecord};
@@ -116,6 +118,7 @@ async fn join_generation(
         return Err(ErrorCode::GroupMaxSizeReached);
     }
     let topics = subscribed_topics(&join.protocol_type, &join.protocols);
+    authorize_consumer(&context.caller, group_id)?;
     authorize_group(&context.caller, &topics)?;
     if join.member_id.is_empty() {
         authorize_new_member(context, group_id, &topics).await?;

@@ -244,7 +244,7 @@ async fn fetch(
 ) -> Result<Vec<TopicOffsets>, ErrorCode> {
     let context = lookup.context;
     let (host, group_id) = (&context.broker.host, request.group_id.as_str());
-    authorize_consumer(&context.caller)?;
+    authorize_consumer(&context.caller, group_id)?;
     check_group_id(group_id)?;
     if let (Some(member_id), generation @ 1..) = (request.member_id.clone(), request.member_epoch) {
         let claim = ClaimedMemberIdentity { member_id, instance_id: None, generation };

@@ -44,7 +44,7 @@ pub(super) async fn list_live_topics(
     topics.retain(|name, _| {
         !is_internal_topic(name.as_bytes())
             && !is_keyspace_event_topic(name.as_bytes())
-            && caller.may_access_topic(Right::Read, name).is_ok()
+            && caller.may_access_channel(Right::Read, name).is_ok()
     });
     let omission = is_truncated.then(|| format!("Only {RETAINED_MESSAGES_MAX} retained messages were read."));
     Ok((topics.into_iter().map(|(name, topic)| LiveTopic { name, ..topic }).collect(), omission))

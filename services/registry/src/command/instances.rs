@@ -1,14 +1,14 @@
 //! `flotilla registry`: lists, shows, registers and deregisters instances.
 
+use super::registry_api::RegistryConnection;
+use crate::change::{InstanceAction, InstanceChange, InstanceChangeOutcome};
 use clap::{Args, Subcommand};
-use serde_json::json;
+use serde_json::{Value, json};
 use service_cli::arguments::{parse_duration, to_millis};
 use service_cli::output::OutputFormat;
 use service_cli::terminal::{format_columns, format_duration_ms, format_table};
 use service_cli::{Failure, ResourceFlags};
-use service_registry_engine::{
-    HealthStatus, Instance, InstanceWithHealth, Registration, Registry, SPACE, is_owner_conflict,
-};
+use service_registry_engine::{HealthStatus, Instance, InstanceWithHealth, Registration};
 use std::time::Duration;
 
 /// List, register and deregister the instances of services.
@@ -95,7 +95,7 @@ pub(super) async fn run_registry_command(args: RegistryArgs) -> Result<(), Failu
     if action.is_some() && !services.is_empty() {
         return Err(Failure::Usage("the command must come before the service's name".to_owned()));
     }
-    let registry = Registry::new(flags.connect().await?.space(SPACE));
+    let registry = RegistryConnection::new(flags.connect().await?);
     match action {
         None => list(&registry, &services, output, format_plain_lines).await,
         Some(RegistryAction::List { services }) => {
@@ -106,13 +106,7 @@ pub(super) async fn run_registry_command(args: RegistryArgs) -> Result<(), Failu
         }
         Some(RegistryAction::Create(args)) => create(&registry, args, output).await,
         Some(RegistryAction::Delete { service, instance, force }) => {
-            let removed = match force {
-                true => registry.force_deregister(&service, &instance).await,
-                false => registry.deregister(&service, &instance).await,
-            };
-            if !removed.map_err(write_failure)? {
-                return Err(not_registered(&service, Some(&instance)));
-            }
+            apply_change(&registry, &service, &instance, InstanceAction::Deregister { force }).await?;
             let json = json!({"service": service, "instance": instance});
             Ok(output.write_text_or_json(format!("deregistered {instance} of {service}"), json)?)
         }
@@ -125,11 +119,11 @@ pub(crate) fn word_command() -> service_host::Command {
 }
 
 async fn run_words(client: client::Client, services: Vec<String>) -> Result<String, service_host::Failure> {
-    Ok(format_plain_lines(&read_instances(&Registry::new(client.space(SPACE)), &services).await?))
+    Ok(format_plain_lines(&read_instances(&RegistryConnection::new(client), &services).await?))
 }
 
 async fn list(
-    registry: &Registry,
+    registry: &RegistryConnection,
     services: &[String],
     output: OutputFormat,
     format: fn(&[InstanceWithHealth]) -> String,
@@ -138,23 +132,23 @@ async fn list(
 }
 
 async fn read_instances(
-    registry: &Registry,
+    registry: &RegistryConnection,
     services: &[String],
 ) -> Result<Vec<InstanceWithHealth>, client::Error> {
-    let mut found = if services.is_empty() { registry.snapshot().await?.programs } else { Vec::new() };
+    let mut found = if services.is_empty() { registry.read_all().await? } else { Vec::new() };
     for service in services {
-        found.extend(registry.programs(service).await?);
+        found.extend(registry.read_service(service).await?.programs);
     }
     Ok(found)
 }
 
 async fn show(
-    registry: &Registry,
+    registry: &RegistryConnection,
     service: &str,
     instance: Option<&str>,
     output: OutputFormat,
 ) -> Result<(), Failure> {
-    let mut snapshot = registry.service_snapshot(service).await?;
+    let mut snapshot = registry.read_service(service).await?;
     snapshot.programs.retain(|found| instance.is_none_or(|name| found.instance.instance == name));
     if snapshot.programs.is_empty() {
         return Err(not_registered(service, instance));
@@ -178,21 +172,34 @@ async fn show(
     print_instances(&snapshot.programs, output, |found| Vec::from_iter(found.iter().map(describe)).join("\n"))
 }
 
-async fn create(registry: &Registry, args: CreateArgs, output: OutputFormat) -> Result<(), Failure> {
+async fn create(
+    registry: &RegistryConnection,
+    args: CreateArgs,
+    output: OutputFormat,
+) -> Result<(), Failure> {
     let CreateArgs { service, instance, address, port, tags, meta, ttl } = args;
     let (tags, meta) = (tags.into_iter().collect(), meta.into_iter().collect());
     let registration = Registration { address, port, tags, meta, ttl_ms: ttl.map_or(0, to_millis) };
-    let registered = registry.register(&service, &instance, &registration).await.map_err(write_failure)?;
-    Ok(output.write_text_or_json(format!("registered {instance} of {service}"), json!(registered))?)
+    let registered =
+        apply_change(registry, &service, &instance, InstanceAction::Register(registration)).await?;
+    Ok(output.write_text_or_json(format!("registered {instance} of {service}"), registered)?)
 }
 
-fn write_failure(error: client::Error) -> Failure {
-    match is_owner_conflict(&error) {
-        true => Failure::Exit(
+async fn apply_change(
+    registry: &RegistryConnection,
+    service: &str,
+    instance: &str,
+    action: InstanceAction,
+) -> Result<Value, Failure> {
+    let change =
+        InstanceChange { service: service.to_owned(), instance: instance.to_owned(), owner: None, action };
+    match registry.apply(&change).await? {
+        InstanceChangeOutcome::Applied(json) => Ok(json),
+        InstanceChangeOutcome::NotRegistered => Err(not_registered(service, Some(instance))),
+        InstanceChangeOutcome::OwnerConflict => Err(Failure::Exit(
             4,
             "a program owns this instance; `flotilla registry delete --force` deregisters it".to_owned(),
-        ),
-        false => error.into(),
+        )),
     }
 }
 

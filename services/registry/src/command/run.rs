@@ -1,7 +1,9 @@
 //! `flotilla run`: runs a server program and keeps it registered while it runs.
 
 use super::owner_file::{OwnerLockFile, random_owner};
+use super::registry_api::RegistryConnection;
 use super::script_check::HealthCheckScript;
+use crate::change::{InstanceAction, InstanceChange, InstanceChangeOutcome};
 use clap::Args;
 use client::{Client, Error};
 use common::btree::CollectBTree;
@@ -12,10 +14,7 @@ use service_cli::program::{
     is_shutdown_request,
 };
 use service_cli::{Failure, NodesFlag};
-use service_registry_engine::{
-    Check, CheckResult, CheckSubject, HealthStatus, Registration, Registry, is_owner_conflict,
-    without_brackets,
-};
+use service_registry_engine::{CheckResult, HealthStatus, Registration, without_brackets};
 use std::ffi::OsString;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -32,9 +31,6 @@ const RENEWALS_PER_TTL: u32 = 3;
 
 /// How often a registration that never expires is repeated.
 const INTERVAL_WITHOUT_TTL: Duration = Duration::from_secs(3);
-
-/// The name of the check that `--check` adds.
-const SCRIPT: &str = "script";
 
 /// The delay before retrying the cluster or the program's port.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -93,7 +89,8 @@ pub(super) struct RunArgs {
 
 /// Registers the program and renews its registration.
 struct InstanceRegistrar {
-    registry: Registry,
+    registry: RegistryConnection,
+    owner: Option<String>,
     service: String,
     instance: String,
     registration: Registration,
@@ -136,12 +133,9 @@ impl RunArgs {
         };
         let instance = self.instance.clone().unwrap_or_else(|| registration.endpoint());
         let (owner, owner_file) = self.acquire_owner(&instance);
-        let mut registry = Registry::new(client.space(service_registry_engine::SPACE));
-        if let Some(owner) = owner {
-            registry = registry.with_owner(owner)?;
-        }
         Ok(InstanceRegistrar {
-            registry,
+            registry: RegistryConnection::new(client),
+            owner,
             service: self.service.clone(),
             instance,
             _owner_file: owner_file,
@@ -232,7 +226,7 @@ impl InstanceRegistrar {
         let mut was_conflict = false;
         loop {
             let result = self.renew_and_report_health().await;
-            let is_conflict = result.as_ref().is_err_and(is_owner_conflict);
+            let is_conflict = matches!(result, Ok(InstanceChangeOutcome::OwnerConflict));
             if is_conflict && !was_conflict {
                 let Self { service, instance, .. } = self;
                 tracing::warn!(
@@ -243,9 +237,9 @@ impl InstanceRegistrar {
             }
             was_conflict = is_conflict;
             match result {
-                Ok(()) => sleep(self.renewal_interval()).await,
-                Err(_) if is_conflict => sleep(RETRY_INTERVAL).await,
-                Err(error) if error.retryable() => {
+                Ok(_) if is_conflict => sleep(RETRY_INTERVAL).await,
+                Ok(_) => sleep(self.renewal_interval()).await,
+                Err(error @ (Error::Unavailable { .. } | Error::Indeterminate { .. })) => {
                     tracing::warn!(%error, "the cluster does not answer: others may not find the program");
                     sleep(RETRY_INTERVAL).await;
                 }
@@ -255,15 +249,18 @@ impl InstanceRegistrar {
     }
 
     /// Renews the registration and reports the check's result.
-    async fn renew_and_report_health(&self) -> Result<(), Error> {
-        self.registry.register(&self.service, &self.instance, &self.registration).await?;
-        let Some(found) = self.run_check_script().await else { return Ok(()) };
-        let subject = CheckSubject::Program(&self.service, &self.instance);
-        if !self.registry.report(subject, SCRIPT, &found).await? {
-            let check = Check { ttl_ms: Some(self.registration.ttl_ms), ..Check::default() };
-            self.registry.check(subject, SCRIPT, &check, found, Default::default()).await?;
+    async fn renew_and_report_health(&self) -> Result<InstanceChangeOutcome, Error> {
+        let outcome = self.apply(InstanceAction::Register(self.registration.clone())).await?;
+        if outcome == InstanceChangeOutcome::OwnerConflict {
+            return Ok(outcome);
         }
-        Ok(())
+        let Some(result) = self.run_check_script().await else { return Ok(outcome) };
+        self.apply(InstanceAction::ReportScript { result, ttl_ms: self.registration.ttl_ms }).await
+    }
+
+    async fn apply(&self, action: InstanceAction) -> Result<InstanceChangeOutcome, Error> {
+        let (service, instance, owner) = (self.service.clone(), self.instance.clone(), self.owner.clone());
+        self.registry.apply(&InstanceChange { service, instance, owner, action }).await
     }
 
     /// Runs the check, if there is one.
@@ -279,9 +276,9 @@ impl InstanceRegistrar {
     }
 
     async fn deregister_instance(&self) {
-        let left = timeout(DEREGISTER_TIMEOUT, self.registry.deregister(&self.service, &self.instance)).await;
+        let left = timeout(DEREGISTER_TIMEOUT, self.apply(InstanceAction::Deregister { force: false })).await;
         let why = match left {
-            Ok(Err(error)) if !is_owner_conflict(&error) => error.to_string(),
+            Ok(Err(error)) => error.to_string(),
             Ok(_) => return,
             Err(_) => "no answer in time".to_owned(),
         };

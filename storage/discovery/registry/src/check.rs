@@ -2,7 +2,7 @@
 
 use client::Error;
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Map, Value};
 use service_recipes::bad_request;
 use std::collections::BTreeMap;
@@ -110,7 +110,7 @@ pub struct CheckResult {
 }
 
 /// A check with its latest result.
-#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "CheckStatus")]
 pub struct CheckWithResult {
     /// The check's definition.
@@ -120,13 +120,18 @@ pub struct CheckWithResult {
     #[serde(flatten)]
     pub finding: CheckResult,
     /// Extra fields that an API stores with it. Only the [options](crate::CheckOptions) among these are serialized.
-    #[serde(flatten, serialize_with = "serialize_options")]
+    #[serde(flatten, serialize_with = "serialize_options", deserialize_with = "deserialize_options")]
     #[schemars(with = "crate::CheckOptions")]
     pub more: Map<String, Value>,
 }
 
 fn serialize_options<S: Serializer>(more: &Map<String, Value>, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_map(more.get(OPTIONS_FIELD).and_then(Value::as_object).into_iter().flatten())
+}
+
+fn deserialize_options<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Map<String, Value>, D::Error> {
+    let options = Map::<String, Value>::deserialize(deserializer)?;
+    Ok(Map::from_iter((!options.is_empty()).then(|| (OPTIONS_FIELD.to_owned(), Value::Object(options)))))
 }
 
 /// The value of a check's key.

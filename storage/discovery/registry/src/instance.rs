@@ -32,7 +32,7 @@ pub struct Registration {
 }
 
 /// A registered instance of a service.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Instance {
     /// The service's name.
     pub service: String,

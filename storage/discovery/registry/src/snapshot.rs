@@ -8,12 +8,12 @@ use crate::machine::{NODE_FIELD, instance_machine_name};
 use client::{NodeId, Record, Revision};
 use common::btree::CollectBTree;
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 /// A registered instance with its health.
-#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "InstanceStatus")]
 pub struct InstanceWithHealth {
     /// Its names and registration.
@@ -22,7 +22,7 @@ pub struct InstanceWithHealth {
     /// The worst status of its checks and those of its [machine](Self::machine_name); passing if there are none.
     pub health: HealthStatus,
     /// Its checks, by their names.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub checks: BTreeMap<String, CheckWithResult>,
     /// Extra fields that an API stores with it.
     #[serde(skip)]
