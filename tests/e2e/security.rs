@@ -1,6 +1,7 @@
 //! TLS, tokens and permissions.
 
 mod access;
+mod applications;
 mod guests;
 mod isolation;
 mod logins;
