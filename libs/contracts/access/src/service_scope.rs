@@ -118,7 +118,10 @@ impl ServiceScope {
             _ if stem.is_empty() || stem.contains('*') => {
                 "expected a name, or a prefix with one * at its end"
             }
-            REDIS if self.redis_database().is_none() => "expected the number of a database",
+            // Database 0 stores the functions that tokens for all databases run with their own rights.
+            REDIS if !matches!(self.redis_database(), Some(1..=15)) => {
+                "expected a database from 1 to 15 (0 is shared)"
+            }
             KEYS | FILES if container.is_empty() || (stem == name && container != stem) => {
                 "expected a space or bucket, or a prefix in one, such as shop/public/*"
             }
@@ -187,7 +190,7 @@ mod tests {
             assert_eq!(text.parse::<ServiceScope>().unwrap().to_string(), text);
         }
         let invalid = "logs :read logs:admin logs:backup keys:send files:send cluster:write s3:read pubsub:read logs:read:shop \
-                       topics:read: topics:read:a*b redis:write:1* files:read:a/b files:read:/*";
+                       topics:read: topics:read:a*b redis:write:1* redis:write:0 redis:write:16 files:read:a/b files:read:/*";
         for text in invalid.split(' ') {
             assert!(text.parse::<ServiceScope>().is_err(), "{text}");
         }

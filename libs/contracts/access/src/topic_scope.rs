@@ -11,6 +11,14 @@ use std::sync::Arc;
 #[non_exhaustive]
 pub struct TopicScope {
     patterns: Option<Arc<[TopicPattern]>>,
+    /// Only for a token that is limited in Redis. Each of its commands carries this scope.
+    redis: Option<Arc<LimitedRedisToken>>,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct LimitedRedisToken {
+    name: String,
+    database: Option<u16>,
 }
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,6 +45,19 @@ impl TopicScope {
         self.patterns.is_some()
     }
 
+    /// The Redis database to which the token is confined. Its channels are that database's own.
+    #[doc(hidden)]
+    #[inline]
+    pub fn private_database(&self) -> Option<u16> {
+        self.redis.as_ref()?.database
+    }
+
+    /// The token's name, if it is limited in Redis.
+    #[doc(hidden)]
+    pub fn token_name(&self) -> Option<&str> {
+        self.redis.as_ref().map(|token| token.name.as_str())
+    }
+
     /// Whether it includes a topic.
     pub fn contains(&self, topic: &[u8]) -> bool {
         self.patterns.as_ref().is_none_or(|all| all.iter().any(|pattern| pattern.matches(topic)))
@@ -60,12 +81,18 @@ impl Caller {
             }
             Self::Holder(_) | Self::Anybody => None,
         };
-        TopicScope { patterns }
+        TopicScope { patterns, redis: None }
     }
 
     /// The Redis channels that the caller may use. A scope for Redis includes its channels, whatever other scopes the token has.
     pub fn redis_channel_scope(&self) -> TopicScope {
-        if self.scopes().is_empty() { self.topic_scope() } else { TopicScope::default() }
+        let scope = if self.scopes().is_empty() { self.topic_scope() } else { TopicScope::default() };
+        let database =
+            self.redis_database().map(|number| u16::try_from(number).expect("a scope's database exists"));
+        let is_limited = scope.is_limited() || database.is_some();
+        let redis =
+            is_limited.then(|| Arc::new(LimitedRedisToken { name: self.name().to_owned(), database }));
+        TopicScope { redis, ..scope }
     }
 
     /// `None` if a scope covers them all.

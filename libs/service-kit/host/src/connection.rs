@@ -219,6 +219,18 @@ impl Connection {
         self.wire.stopping = Some(Box::pin(std::future::pending()));
     }
 
+    /// The listener's `idle_timeout_ms`.
+    #[doc(hidden)]
+    pub fn idle_timeout(&self) -> Duration {
+        self.wire.idle_timeout
+    }
+
+    /// Sets whether reads after the first byte wait without that timeout. TCP keepalive still detects a dead peer.
+    #[doc(hidden)]
+    pub fn allow_idling(&mut self, may_idle: bool) {
+        self.wire.may_idle = may_idle;
+    }
+
     /// The authenticated caller.
     pub fn caller(&self) -> Caller {
         self.pass.caller()
@@ -389,6 +401,7 @@ struct TimeoutSocket {
     /// The timeout for the first byte; `None` after it.
     first_timeout: Option<Duration>,
     idle_timeout: Duration,
+    may_idle: bool,
     holder: BudgetHolder,
     /// Set by the first blocked write. It reaches a connection that has left its handler's task, as after an upgrade.
     eviction: Option<BoxFuture<'static, ()>>,
@@ -412,6 +425,7 @@ impl TimeoutSocket {
             stopping: Some(stopping),
             first_timeout: Some(first_timeout),
             idle_timeout,
+            may_idle: false,
             holder: holder.clone(),
             eviction: None,
             read_buffer: None,
@@ -451,6 +465,10 @@ impl TimeoutSocket {
             }
             self.reading.reset();
             return Poll::Ready(result);
+        }
+        if self.may_idle && self.first_timeout.is_none() {
+            self.reading.reset();
+            return Poll::Pending;
         }
         let lasts = self.first_timeout.unwrap_or(self.idle_timeout);
         ready!(self.reading.poll_expired(lasts, context));

@@ -7,6 +7,8 @@ use crate::host::Host;
 use crate::methods::{accepted_methods, method_filter};
 use crate::scan_memory::OversizedScans;
 use crate::unread_input::{BufferedInput, RouteInputSpec};
+use access::Caller;
+use axum::extract::Request;
 use axum::handler::Handler;
 use axum::http::{Method, StatusCode};
 use axum::routing::{MethodFilter, MethodRouter, any, on};
@@ -272,6 +274,25 @@ impl Routes {
             ..route
         };
         Self(self.0.into_iter().map(extend).collect())
+    }
+
+    /// Closes all routes so far to tokens whose scopes cover only a part of `service`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn require_whole_service(self, service: &'static str) -> Self {
+        let restrict = |route: UnmountedRoute| {
+            let needs = route.needs;
+            let check = move |request: Request| async move {
+                if let Some(caller) =
+                    request.extensions().get::<Caller>().filter(|it| !it.scopes().is_empty())
+                {
+                    caller.may_use_whole_service(needs, service)?;
+                }
+                Ok::<Request, Problem>(request)
+            };
+            UnmountedRoute { handler: route.handler.layer(axum::middleware::map_request(check)), ..route }
+        };
+        Self(self.0.into_iter().map(restrict).collect())
     }
 
     /// Lets all routes so far run while the node is [cut off](Host::cut_off). Otherwise the host then refuses writes, and ends

@@ -8,11 +8,18 @@ use retrying::RetryingStream;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
 /// Holds a burst of datagrams while the process is busy.
 const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
+
+/// Ends the connection of a dead peer after ten minutes, with the figures of Redis. Accepted sockets inherit it from their listener.
+const KEEPALIVE: socket2::TcpKeepalive = socket2::TcpKeepalive::new()
+    .with_time(Duration::from_secs(300))
+    .with_interval(Duration::from_secs(100))
+    .with_retries(3);
 
 /// Opens the listeners' ports; see [`HostEnvironment::with_sockets`](crate::HostEnvironment::with_sockets).
 pub trait Sockets: Send + Sync + 'static {
@@ -72,6 +79,7 @@ impl Sockets for SystemSockets {
             let listener = TcpListener::bind(address).await?;
             // The default backlog of 128 drops clients that reconnect together. The system caps this at net.core.somaxconn.
             socket2::SockRef::from(&listener).listen(i32::MAX)?;
+            socket2::SockRef::from(&listener).set_tcp_keepalive(&KEEPALIVE)?;
             Ok(Box::new(listener) as Box<dyn StreamListener>)
         })
     }
