@@ -10,16 +10,22 @@ use service_host::html::url_encode;
 use service_recipes::to_json;
 use service_registry_engine::{InstanceWithHealth, Registry, RegistrySnapshot, SPACE};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use tokio::sync::watch;
 
 /// See the module.
 pub(super) struct RegistryConnection {
-    client: Client,
+    client: watch::Receiver<Client>,
     /// Set once a change has needed the routes, so that renewals are not refused first.
     uses_routes: AtomicBool,
 }
 
 impl RegistryConnection {
     pub(super) fn new(client: Client) -> Self {
+        Self::following(watch::channel(client).1)
+    }
+
+    /// Sends each request through the latest client.
+    pub(super) fn following(client: watch::Receiver<Client>) -> Self {
         Self { client, uses_routes: AtomicBool::new(false) }
     }
 
@@ -31,7 +37,8 @@ impl RegistryConnection {
                 outcome => return outcome,
             }
         }
-        let reply = match self.client.post("/v1/registry/-/instances/changes", to_json(change).into()).await {
+        let reply = match self.client().post("/v1/registry/-/instances/changes", to_json(change).into()).await
+        {
             Err(Error::NotFound) => {
                 let last = "no node runs the service registry".to_owned();
                 return Err(refusal.unwrap_or(Error::Unavailable { attempts: 1, last }));
@@ -49,7 +56,7 @@ impl RegistryConnection {
             snapshot => return Ok(snapshot?.programs),
         }
         let services: Map<String, Value> =
-            decode_reply(&self.client.get_from_any_node("/v1/registry").await?)?;
+            decode_reply(&self.client().get_from_any_node("/v1/registry").await?)?;
         let mut instances = Vec::new();
         for service in services.keys() {
             instances.extend(self.fetch_instances(service).await?);
@@ -69,11 +76,17 @@ impl RegistryConnection {
     }
 
     async fn fetch_instances(&self, service: &str) -> Result<Vec<InstanceWithHealth>, Error> {
-        decode_reply(&self.client.get_from_any_node(&format!("/v1/registry/{}", url_encode(service))).await?)
+        decode_reply(
+            &self.client().get_from_any_node(&format!("/v1/registry/{}", url_encode(service))).await?,
+        )
+    }
+
+    fn client(&self) -> Client {
+        self.client.borrow().clone()
     }
 
     fn keys(&self) -> Registry {
-        Registry::new(self.client.space(SPACE))
+        Registry::new(self.client().space(SPACE))
     }
 }
 

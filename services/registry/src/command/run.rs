@@ -1,5 +1,6 @@
-//! `flotilla run`: runs a server program and keeps it registered while it runs.
+//! `flotilla run`: runs a program, keeps it registered while it runs, and relays its connections to the cluster.
 
+use super::application::{FOREIGN_VARIABLES, RelayedApplication};
 use super::owner_file::{OwnerLockFile, random_owner};
 use super::registry_api::RegistryConnection;
 use super::script_check::HealthCheckScript;
@@ -9,6 +10,7 @@ use client::{Client, Error};
 use common::btree::CollectBTree;
 use rustix::process::Signal;
 use service_cli::arguments::{parse_duration, to_millis};
+use service_cli::profile::APPLICATION_ARG;
 use service_cli::program::{
     DaemonizedChildPolicy, END_TIME_MIN, ForwardedSignalReceiver, SIGNALS_HELP, SupervisedProcess, exit_code,
     is_shutdown_request,
@@ -21,6 +23,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::net::{TcpStream, UdpSocket, lookup_host};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 /// How long deregistration may take; if it fails, the TTL ends the registration.
@@ -35,41 +38,47 @@ const INTERVAL_WITHOUT_TTL: Duration = Duration::from_secs(3);
 /// The delay before retrying the cluster or the program's port.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-const HELP: &str = "Example:
+const HELP: &str = "Examples:
   flotilla run --service web --port 8080 --drain 2s -- ./web
+  flotilla run --app shop --port 8000 -- gunicorn shop.wsgi
+  flotilla run --app shop -- celery -A shop worker
 
 Environment of the program:
   FLOTILLA_SERVICE, FLOTILLA_INSTANCE  its names in the registry
+  REDIS_URL, AWS_*, KAFKA_*, OTEL_*    with --app: the application's settings, at loopback ports
 
 Exit codes, beside those of the program:
   125  the cluster is unreachable or refuses
   126  the program cannot be started
   127  the program was not found";
 
-/// Run a server program, and keep it in the registry while it runs.
+/// Run a program: connect it to its application's services, keep it in the registry, or both.
 ///
-/// The command registers the program once its port accepts connections, and deregisters it on exit or before stopping it.
+/// With --port, the command registers the program once its port accepts connections, and deregisters it on exit or before stopping it.
 /// If another process has registered the same instance, this command leaves that registration alone and waits for it to end.
 #[derive(Debug, Args)]
 #[command(after_help = format!("{HELP}\n\n{SIGNALS_HELP}\nSIGTERM and SIGINT deregister the program first."))]
 pub(super) struct RunArgs {
-    /// The service name under which clients find the program
-    #[arg(long, value_name = "NAME")]
-    service: String,
+    /// Give the program this application's variables, and relay its connections to a healthy node
+    #[arg(id = APPLICATION_ARG, long = "app", value_name = "NAME", value_parser = applications::parse_application_name)]
+    app: Option<String>,
+    /// The service name under which clients find the program [default: the application's name]
+    #[arg(long, value_name = "NAME", required_unless_present = APPLICATION_ARG, requires = "port")]
+    service: Option<String>,
     /// The TCP port at which the program listens
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
-    port: u16,
+    #[arg(long, required_unless_present = APPLICATION_ARG, value_parser = clap::value_parser!(u16).range(1..))]
+    port: Option<u16>,
     /// The address that clients connect to [default: this machine's address on the route to the cluster]
-    #[arg(long, value_name = "HOST")]
+    #[arg(long, value_name = "HOST", requires = "port")]
     address: Option<String>,
     /// The name of this instance [default: its address and port]
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", requires = "port")]
     instance: Option<String>,
     /// A tag that clients can filter by; may be given several times
-    #[arg(long = "tag", value_name = "WORD")]
+    #[arg(long = "tag", value_name = "WORD", requires = "port")]
     tags: Vec<String>,
     /// A shell command run periodically as a health check: exit code 0 is passing, 1 warning, any other critical
-    #[arg(long, value_name = "SCRIPT")]
+    #[arg(long, value_name = "SCRIPT", requires = "port")]
     check: Option<String>,
     /// How long the registration lasts without a renewal: 10s, 1m
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
@@ -101,10 +110,9 @@ struct InstanceRegistrar {
 
 impl RunArgs {
     /// The owner to register under, and the file that passes it on to a restart.
-    fn acquire_owner(&self, instance: &str) -> (Option<String>, Option<OwnerLockFile>) {
+    fn acquire_owner(&self, service: &str, instance: &str) -> (Option<String>, Option<OwnerLockFile>) {
         // A restart inherits the script's check, which is valid only if the restart has a script and the same TTL.
-        let identity =
-            (self.nodes.explicit_list(), &self.service, instance, self.check.as_ref().map(|_| self.ttl));
+        let identity = (self.nodes.explicit_list(), service, instance, self.check.as_ref().map(|_| self.ttl));
         let file = match OwnerLockFile::try_lock_owner_file(&std::env::temp_dir(), identity) {
             Ok(None) => return (Some(random_owner()), None),
             Ok(file) => file,
@@ -118,25 +126,46 @@ impl RunArgs {
         ((!self.ttl.is_zero()).then_some(owner), file)
     }
 
-    async fn build_registrar(&self) -> Result<InstanceRegistrar, Failure> {
-        let client = self.nodes.connect_with_timeout(self.timeout).await?;
+    /// Does all that must succeed before the program starts.
+    async fn prepare(&self) -> Result<(Option<RelayedApplication>, Option<InstanceRegistrar>), Failure> {
+        let (sender, clients) = watch::channel(self.nodes.connect_with_timeout(self.timeout).await?);
+        let application = match &self.app {
+            Some(name) => {
+                Some(RelayedApplication::start(name, sender, self.nodes.client_config(self.timeout)?).await?)
+            }
+            None => None,
+        };
+        let registrar = match (self.service.as_ref().or(self.app.as_ref()), self.port) {
+            (Some(service), Some(port)) => Some(self.build_registrar(clients, service, port).await?),
+            _ => None,
+        };
+        Ok((application, registrar))
+    }
+
+    async fn build_registrar(
+        &self,
+        clients: watch::Receiver<Client>,
+        service: &str,
+        port: u16,
+    ) -> Result<InstanceRegistrar, Failure> {
+        let client = clients.borrow().clone();
         let address = match &self.address {
             Some(address) => without_brackets(address).to_owned(),
             None => detect_own_address(&client).await?,
         };
         let registration = Registration {
             address,
-            port: self.port,
+            port,
             tags: self.tags.iter().cloned().collect_set(),
             meta: Default::default(),
             ttl_ms: to_millis(self.ttl),
         };
         let instance = self.instance.clone().unwrap_or_else(|| registration.endpoint());
-        let (owner, owner_file) = self.acquire_owner(&instance);
+        let (owner, owner_file) = self.acquire_owner(service, &instance);
         Ok(InstanceRegistrar {
-            registry: RegistryConnection::new(client),
+            registry: RegistryConnection::following(clients),
             owner,
-            service: self.service.clone(),
+            service: service.to_owned(),
             instance,
             _owner_file: owner_file,
             registration,
@@ -146,27 +175,48 @@ impl RunArgs {
     }
 }
 
-pub(super) async fn run_registered_program(args: RunArgs) -> Result<ExitCode, Failure> {
+pub(super) async fn run_program(args: RunArgs) -> Result<ExitCode, Failure> {
     let mut signals = ForwardedSignalReceiver::install_handlers()?;
-    let registrar = tokio::select! {
-        registrar = args.build_registrar() => registrar?,
+    let (mut application, registrar) = tokio::select! {
+        prepared = args.prepare() => prepared?,
         code = signals.wait_for_termination() => return Ok(code),
     };
-    let variables =
-        [("FLOTILLA_SERVICE", registrar.service.clone()), ("FLOTILLA_INSTANCE", registrar.instance.clone())];
-    let mut program =
-        SupervisedProcess::start_program(&args.command, &variables, DaemonizedChildPolicy::Terminate)?;
-    let ended = supervise_program(&registrar, &mut program, &mut signals).await;
+    let mut variables =
+        Vec::from_iter(application.iter().flat_map(|application| application.variables.clone()));
+    if let Some(InstanceRegistrar { service, instance, .. }) = &registrar {
+        variables.extend([("FLOTILLA_SERVICE", service.clone()), ("FLOTILLA_INSTANCE", instance.clone())]);
+    }
+    let removed = if application.is_some() { FOREIGN_VARIABLES } else { &[] };
+    let mut program = SupervisedProcess::start_program_without(
+        &args.command,
+        &variables,
+        removed,
+        DaemonizedChildPolicy::Terminate,
+    )?;
+    let follow_cluster = async {
+        match &mut application {
+            Some(application) => application.follow_cluster().await,
+            None => std::future::pending().await,
+        }
+    };
+    let ended = tokio::select! {
+        ended = supervise_program(registrar.as_ref(), &mut program, &mut signals) => ended,
+        never = follow_cluster => match never {},
+    };
     program.terminate(Instant::now() + END_TIME_MIN).await;
+    if let Some(application) = application {
+        application.relay.drain().await;
+    }
     ended
 }
 
 /// Keeps the program registered until it exits or a signal stops it.
 async fn supervise_program(
-    registrar: &InstanceRegistrar,
+    registrar: Option<&InstanceRegistrar>,
     program: &mut SupervisedProcess,
     signals: &mut ForwardedSignalReceiver,
 ) -> Result<ExitCode, Failure> {
+    let Some(registrar) = registrar else { return wait_for_exit(program, signals).await };
     let signal = tokio::select! {
         event = next_event(program, signals) => match event {
             ProgramStopEvent::Exited(code) => {
@@ -183,6 +233,14 @@ async fn supervise_program(
         return code;
     }
     program.forward_signal(signal);
+    wait_for_exit(program, signals).await
+}
+
+/// Forwards all signals until the program exits.
+async fn wait_for_exit(
+    program: &mut SupervisedProcess,
+    signals: &mut ForwardedSignalReceiver,
+) -> Result<ExitCode, Failure> {
     loop {
         match next_event(program, signals).await {
             ProgramStopEvent::Exited(code) => return code,
