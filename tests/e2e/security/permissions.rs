@@ -4,6 +4,7 @@
 //! services' routers, and `/v1/services` lists the listeners. `permissions.txt` says who may use each, and `operations.txt` what a
 //! token may do there.
 
+mod applications;
 mod operations;
 
 use crate::support::kafka::RawClient;
@@ -66,6 +67,7 @@ async fn every_endpoint_follows_the_permission_table() {
     mismatches.extend(operations::find_mismatches(&matrix).await);
     assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
     commands_report_what_tokens_reach(&matrix.node).await;
+    applications::check_isolation(&matrix).await;
 }
 
 /// `token create` warns of the limits that no route or port honours, and `token list` leaves them out.

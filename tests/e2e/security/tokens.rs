@@ -3,6 +3,8 @@
 use crate::support::{
     ClusterExt, RedisConnection, SecuredCluster, ShapeExt, one_node, start_with_service, until,
 };
+use client::TokenEdit;
+use futures_util::future::join_all;
 use serde_json::json;
 use tests::{Shape, eventually, http};
 
@@ -68,6 +70,46 @@ async fn tokens_expire_by_the_time_of_most_nodes() {
     // The old secret stays in the record and expires a moment later.
     secured.admin_json(1, "POST /v1/tokens/hourly/rotate?keep=100", "").await;
     secured.await_status(2, &hourly, "/v1/cluster", 401).await;
+}
+
+/// An edit keeps the secret, ends the token's streams on all nodes, and undoes no concurrent edit, rotation or revocation.
+#[tokio::test(flavor = "multi_thread")]
+async fn edits_apply_on_all_nodes_without_a_new_secret() {
+    let secured = SecuredCluster::start(Shape::default()).await;
+    let (cli, admin) = (secured.cli(), secured.client_as(&secured.admin).await);
+    let created = cli.text("token create my-app --scope keys:read:default --scope logs:send").await;
+    let (token, mut watches) = (created.trim(), Vec::new());
+    for node in 1..=3 {
+        secured.await_status(node, token, "/v1/kv/k", 404).await;
+        let watch = secured.api_as(node, token).request("GET /v1/watch?key=k").send().await;
+        watches.push(watch.and_then(|watch| watch.error_for_status()).expect("a stream"));
+    }
+    cli.expect(0, "token edit my-app --remove-scope keys:read:default --add-scope keys:read:default/a*")
+        .await;
+    for (node, watch) in (1..).zip(watches) {
+        assert!(!watch.bytes().await.is_err_and(|error| error.is_timeout()), "n{node} ends the stream");
+        secured.await_status(node, token, "/v1/kv/k", 403).await;
+        secured.await_status(node, token, "/v1/kv/a", 404).await;
+    }
+    secured.audit_entry("my-app/edit --remove-scope keys:read:default --add-scope").await;
+    let mistyped = admin.edit_token("my-app", &TokenEdit::change_scopes(&[], &["logs:read"])).await;
+    assert!(mistyped.expect_err("it has no such scope").to_string().contains("no scope logs:read"));
+    assert!(cli.run("token edit first --role read").await.stderr.contains("the last admin"));
+
+    let edits =
+        ["files:read:a", "files:read:b", "files:read:c"].map(|scope| TokenEdit::change_scopes(&[scope], &[]));
+    let edit_all = || join_all(edits.iter().map(|edit| admin.edit_token("my-app", edit)));
+    let (edited, rotated) =
+        tokio::join!(edit_all(), secured.admin_json(2, "POST /v1/tokens/my-app/rotate", ""));
+    assert!(edited.iter().all(Result::is_ok), "{edited:?}");
+    let listed = secured.admin_json(1, "GET /v1/tokens", "").await;
+    assert_eq!(listed["reach"]["my-app"]["scopes"].as_array().map(Vec::len), Some(5), "{listed}");
+    secured.await_status(3, token, "/v1/kv/a", 401).await;
+    secured.await_status(3, rotated["token"].as_str().expect("a token"), "/v1/kv/a", 404).await;
+
+    let api = secured.api(3);
+    tokio::join!(edit_all(), api.send("DELETE /v1/tokens/my-app", "")).1.expect(204);
+    cli.expect(3, "token show my-app").await;
 }
 
 /// Without tokens, a user who holds all the watches it may does not keep the node's services, at the same address, from

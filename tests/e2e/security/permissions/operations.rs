@@ -21,6 +21,9 @@ const AUTHORIZATION_FAILED: [i16; 4] = [29, 30, 31, 53];
 /// Kafka's errors while a coordinator starts.
 const COORDINATOR_NOT_READY: [i16; 3] = [14, 15, 16];
 
+/// Ends the names of the callers that have scopes per service.
+const PER_SERVICE: &str = "-each";
+
 /// Whether a request was allowed; or a response that shows neither.
 type Verdict = Result<bool, String>;
 
@@ -54,9 +57,10 @@ pub(super) async fn find_mismatches(matrix: &AllServicesNode) -> Vec<String> {
         let check = async |caller: &TestCaller, scope: &str| {
             let request =
                 request.trim().replace("$S", scope).replace("$N", &format!("{}{number}", caller.name));
+            let request = request.replace("$T", &format!("operations-{}", caller.name));
             let role =
                 caller.name.strip_prefix("scoped-").filter(|_| scope == "mine").unwrap_or(&caller.name);
-            let expected = roles.split(',').any(|allowed| allowed == role);
+            let expected = roles.split(',').any(|allowed| allowed == role.trim_end_matches(PER_SERVICE));
             let verdict = send(protocol, address, caller, &request, now_ms).await;
             (verdict != Ok(expected))
                 .then(|| format!("{protocol} {request} as {}: allowed is {verdict:?}", caller.name))
@@ -64,6 +68,9 @@ pub(super) async fn find_mismatches(matrix: &AllServicesNode) -> Vec<String> {
         let inside = callers.iter().map(|caller| check(caller, "mine"));
         let scoped =
             callers.iter().filter(|caller| caller.name.starts_with("scoped-") && request.contains("$S"));
+        // A scope for Redis includes its channels.
+        let is_redis = address == text(&matrix.door("redis", "redis")["listen"]);
+        let scoped = scoped.filter(|caller| !(is_redis && caller.name.ends_with(PER_SERVICE)));
         let checks = inside.chain(scoped.map(|caller| check(caller, "else")));
         mismatches.extend(join_all(checks).await.into_iter().flatten());
     }
@@ -75,7 +82,16 @@ async fn create_callers(matrix: &AllServicesNode) -> Vec<TestCaller> {
     let (services, keys) =
         (Vec::from_iter(with_ports.chain(["files", "topics"])), ["topics/mine", "files/mine"]);
     let for_senders = ["topics", "kafka", "pubsub", "graphite", "statsd"];
+    let per_service = |role: &str, scopes: &str| {
+        let scopes = format!("topics:R:mine* channels:R:mine* {scopes}").replace('R', role);
+        json!({"scopes": Vec::from_iter(scopes.split(' '))})
+    };
+    let all = "files:R:mine chat:R consul:R etcd:R graphite:R redis:R sample:R statsd:R zookeeper:R";
     let limited = [
+        ("scoped-read-each", per_service("read", all)),
+        ("scoped-write-each", per_service("write", &format!("{all} logs:send"))),
+        ("scoped-send-each", per_service("send", "graphite:R statsd:R lab:write")),
+        ("scoped-append-each", per_service("append", "files:R:mine lab:write")),
         ("scoped-read", json!({"role": "read", "keys": keys, "services": services})),
         ("scoped-write", json!({"role": "write", "keys": keys, "services": services})),
         ("scoped-send", json!({"role": "send", "keys": ["topics/mine"], "services": for_senders})),
@@ -169,7 +185,7 @@ fn http_verdict(reply: &Reply) -> Verdict {
 }
 
 /// `None` if the broker refuses the token or closes the connection.
-async fn kafka_error_code(
+pub(super) async fn kafka_error_code(
     address: &str,
     token: &str,
     api: &str,
@@ -198,7 +214,7 @@ async fn kafka_error_code(
         "DescribeConfigs" => (32, 0, fields.i32(1).raw(&[2]).string(name).i32(-1), 8),
         "AlterConfigs" => (33, 0, fields.i32(1).raw(&[2]).string(name).i32(0).raw(&[1]), 8),
         "CreatePartitions" => (37, 0, fields.topic(name, 2).i32(-1).i32(timeout_ms).raw(&[1]), 4 + topic),
-        "ConsumerGroupHeartbeat" => (68, 0, consumer_join_request(name, "", name), 5),
+        "ConsumerGroupHeartbeat" => (68, 0, consumer_join_request(group, "", name), 5),
         "DeleteGroups" => (42, 0, fields.i32(1).string(name), 4 + topic),
         _ => panic!("unknown API: {api}"),
     };
