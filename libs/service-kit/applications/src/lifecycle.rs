@@ -11,7 +11,6 @@ use access::{APPLICATIONS_SPACE, ServiceScope};
 use client::Client;
 use common::task::join_all;
 use proto::FormatLevel;
-use reqwest::Method;
 use serde_json::{Value, json};
 use service_cli::{Failure, RouteCall};
 use std::time::Duration;
@@ -118,7 +117,7 @@ impl<'a> ApplicationAdmin<'a> {
     /// Changes the token's scopes, and keeps its secrets.
     pub async fn edit_scopes(self, added: &[String], removed: &[String]) -> Result<(), Failure> {
         let body = json!({"add_scopes": added, "remove_scopes": removed}).to_string();
-        RouteCall::new(Method::PATCH, self.token_path()).with_body(body).send(self.client).await.map(drop)
+        RouteCall::post(format!("{}/edit", self.token_path()), body).send(self.client).await.map(drop)
     }
 
     /// Returns a new secret. Earlier ones end after `keep`, at the latest.
