@@ -71,10 +71,7 @@ fn all_commands() -> Vec<CliCommand> {
         CliCommand::new("controller", Cluster, "Rebuild a lost controller", controller::run),
         CliCommand::new("setting", Cluster, "Show and set the cluster's retention", setting::run),
         CliCommand::new("upgrade", Cluster, "Guide a rolling upgrade", upgrade::run_upgrade_command),
-        CliCommand::new_standalone("cert", Cluster, "Create TLS certificates", |args, invocation| {
-            start_logging(&invocation, logging::COMMAND_FILTER)?;
-            cert::run(&args)
-        }),
+        CliCommand::new_standalone("cert", Cluster, "Create and order TLS certificates", run_cert),
         CliCommand::new("app", Cluster, "Create and connect applications", app::run),
         CliCommand::new("token", Cluster, "Create and revoke access tokens", token::run),
         CliCommand::new("rate-limit", Cluster, "Limit the rates of spaces and tokens", rate_limit::run),
@@ -205,6 +202,16 @@ fn run_dev(args: dev::DevArgs, invocation: GlobalFlagsAndEnv) -> Result<ExitCode
         Err(Failure::Permanent(why)) => Err(Failure::Failed(why)),
         ended => ended,
     }
+}
+
+/// Only the certificates for visitors need a cluster.
+fn run_cert(mut args: cert::CertArgs, invocation: GlobalFlagsAndEnv) -> Result<ExitCode, Failure> {
+    let Some(command) = args.command.take() else {
+        start_logging(&invocation, logging::COMMAND_FILTER)?;
+        return cert::run(&args);
+    };
+    init_client_process(&invocation)?;
+    command.run(&args.flags, &invocation).map(|()| ExitCode::SUCCESS)
 }
 
 /// Examines the cluster, or this machine as a node with the same settings would.

@@ -113,5 +113,8 @@ pub fn all_services() -> Vec<Box<dyn Service>> {
 
 /// Every kind of data that a cluster may hold, also of the services that this build lacks.
 pub fn all_data_kinds() -> Vec<Box<dyn DataKind>> {
-    service_host::all_data_kinds(&all_services()).into_iter().chain(missing_data_kinds()).collect()
+    let mut kinds = service_host::all_data_kinds(&all_services());
+    kinds.push(Box::new(stored_certificates::CertificateData));
+    kinds.extend(missing_data_kinds());
+    kinds
 }

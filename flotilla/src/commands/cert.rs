@@ -14,15 +14,16 @@ use rcgen::{
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde_json::json;
-use service_cli::Failure;
 use service_cli::arguments::parse_duration;
 use service_cli::atomic_file::{AtomicFile, OPEN, SECRET};
 use service_cli::output::OutputFormat;
 use service_cli::terminal::print_text;
+use service_cli::{Failure, ResourceFlags};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
+use stored_certificates::StoredCertificateCommand;
 
 const PEM_BYTES_MAX: usize = 16 << 20;
 
@@ -32,29 +33,36 @@ const AUTHORITY: &str = "flotilla";
 /// The authority's validity period.
 const AUTHORITY_YEARS: i64 = 10;
 
-/// Create a certificate authority and a certificate for each node; an existing authority is reused.
+/// Manage the certificates for visitors, or create those of the nodes.
 ///
+/// The commands manage the certificates for visitors, which the cluster stores.
+///
+/// With FOLDER, it creates a certificate authority and a certificate for each node; an existing authority is reused.
 /// FOLDER then holds authority.pem, which nodes and clients trust; authority-key.pem, which signs certificates and belongs
 /// on no node; and NAME.pem and NAME-key.pem for each node.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:
+#[command(
+    subcommand_negates_reqs = true,
+    after_help = "Examples:
+  flotilla cert order shop.example.com --agree-terms
   flotilla cert certs n1=10.0.0.1 n2=10.0.0.2 n3=db3.example.com,10.0.0.3
   flotilla server --config node.toml --set tls.mode=required --set tls.authority=certs/authority.pem \\
-    --set tls.certificate=certs/n1.pem --set tls.key=certs/n1-key.pem
-
-Exit codes: 0 done, 1 a file cannot be written, 2 wrong command line.")]
+    --set tls.certificate=certs/n1.pem --set tls.key=certs/n1-key.pem"
+)]
 pub(crate) struct CertArgs {
+    #[command(subcommand)]
+    pub(crate) command: Option<StoredCertificateCommand>,
     /// The folder for the files; created if missing
-    folder: PathBuf,
+    #[arg(required = true)]
+    folder: Option<PathBuf>,
     /// A node: the name of its files, and the hosts at which it is reached
-    #[arg(value_name = "NAME=HOST,HOST", required = true, value_parser = parse_node_cert_spec)]
+    #[arg(id = "node_specs", value_name = "NAME=HOST,HOST", required = true, value_parser = parse_node_cert_spec)]
     nodes: Vec<NodeCertSpec>,
     /// Validity period of the certificates: 90d, 2160h
     #[arg(long, value_name = "TIME", default_value = "365d", value_parser = parse_duration)]
     lasts: Duration,
-    /// Output format
-    #[arg(long, value_enum, default_value_t)]
-    output: OutputFormat,
+    #[command(flatten)]
+    pub(crate) flags: ResourceFlags,
 }
 
 #[derive(Clone, Debug)]
@@ -74,20 +82,21 @@ fn parse_node_cert_spec(text: &str) -> Result<NodeCertSpec, String> {
     Ok(NodeCertSpec { name: name.to_owned(), hosts })
 }
 
-/// Runs the command.
+/// Creates the nodes' certificates.
 pub(crate) fn run(args: &CertArgs) -> Result<ExitCode, Failure> {
-    fs::create_dir_all(&args.folder).map_err(|error| Failure::on_path("write", &args.folder, error))?;
-    let authority = load_or_create_authority(&args.folder, Some(args.output))?;
+    let folder = args.folder.as_deref().expect("clap requires a folder or a command");
+    fs::create_dir_all(folder).map_err(|error| Failure::on_path("write", folder, error))?;
+    let authority = load_or_create_authority(folder, Some(args.flags.output))?;
     for node in &args.nodes {
         let (path, key_path) = write_node_certificate(
             &authority,
             &node.name,
             node.hosts.clone(),
             args.lasts,
-            &args.folder,
+            folder,
             &node.name,
         )?;
-        print_written(args.output, &path, &key_path)?;
+        print_written(args.flags.output, &path, &key_path)?;
     }
     if let Some(node) = args.nodes.first() {
         print_required_owner("a node's key", Path::new(&format!("{}-key.pem", node.name)))?;

@@ -1,4 +1,4 @@
-//! Released command lines that clap's subcommands cannot express: a verb after `--`, and a job or topic that is named like a verb.
+//! Released command lines that clap's subcommands cannot express: a verb after `--`, and a job, topic or folder that is named like a verb.
 //! Only a line that does not parse is rewritten, so no valid line changes its meaning.
 
 use clap::{ArgMatches, Command};
@@ -19,6 +19,7 @@ fn rewrite_with_subcommand(top: &Command, arguments: &[OsString]) -> Option<Vec<
     let mut line = arguments.to_vec();
     match (resource.get_name(), arguments[index].to_str()?) {
         ("web" | "balancer", "--") if index + 1 < line.len() => line.swap(index, index + 1),
+        ("cert", folder) if resource.find_subcommand(folder).is_some() => line[index].push("/"),
         // `work run JOB` lacks its program.
         ("work", "run") if find_next_word(resource, arguments, index).is_some() => return None,
         // Not `registry`: it succeeds for any name, so an incomplete `delete` would seem to have worked.

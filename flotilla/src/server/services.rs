@@ -1,5 +1,6 @@
 //! Mounts the [catalog](service_catalog)'s services in a node.
 
+mod certificates;
 mod chunk_storage;
 mod pause_store;
 
@@ -100,8 +101,9 @@ pub(crate) fn create_service_hooks(
         let (local, remote) = ((service.clone(), tracer.clone()), (Arc::new(http.clone()) as _, client));
         let [client, founder] =
             InProcessTransport::create_clients(node, local, remote, http_config.connections_max);
+        let certificates = certificates::certificate_service(service.clone(), access.authenticator.clone());
         let context = NodeContext { node, client, founder, log, playground, http: http.clone(), access, tls };
-        let wanted = all_services().into_iter().map(|service| {
+        let wanted = all_services().into_iter().chain([certificates]).map(|service| {
             let settings = settings.remove(service.name()).unwrap_or_else(|| service.settings());
             (service, settings)
         });
