@@ -2,6 +2,7 @@
 
 mod access;
 mod applications;
+mod certificates;
 mod guests;
 mod isolation;
 mod logins;

@@ -98,7 +98,9 @@ async fn commands_report_what_tokens_reach(node: &SecuredCluster) {
 
 impl AllServicesNode {
     async fn start() -> Self {
-        let (node, services) = SecuredCluster::start_every_service().await;
+        let (node, mut services) = SecuredCluster::start_every_service().await;
+        // It has no settings.
+        services.push("certificates".to_owned());
         Self { tokens: create_tokens(&node, &services).await, doors: node.listeners().await, node }
     }
 

@@ -2,6 +2,7 @@
 
 mod balancer;
 mod caches;
+mod certificates;
 mod documents;
 mod files;
 mod keys;
@@ -22,7 +23,7 @@ pub use keys::USER_SPACE;
 pub use kind::{Items, Kind};
 pub use public_reads::check_s3_refusals;
 
-pub const ALL: [&dyn Kind; 20] = [
+pub const ALL: [&dyn Kind; 21] = [
     &keys::Keys,
     &files::Files,
     &versions::Versions,
@@ -43,4 +44,5 @@ pub const ALL: [&dyn Kind; 20] = [
     &documents::STREAMS,
     &documents::SUBSCRIPTIONS,
     &balancer::Balancer,
+    &certificates::Certificates,
 ];

@@ -170,7 +170,7 @@ async fn every_service_obeys_its_pause() {
     };
     // More than the interval of each sweep.
     sleep(Duration::from_secs(7)).await;
-    let tasks = "balancer/checks mapreduce/coordinator metrics/alerts metrics/scrape registry/checks s3/lifecycle \
+    let tasks = "balancer/checks certificates/renew mapreduce/coordinator metrics/alerts metrics/scrape registry/checks s3/lifecycle \
                  schedule/runs stream/keep web/garbage";
     until("the tasks are paused", async || paused_tasks().await == tasks).await;
     assert_eq!(have_acted().await, [false; 4]);

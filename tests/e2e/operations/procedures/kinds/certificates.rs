@@ -1,0 +1,47 @@
+//! Certificates for visitors.
+
+use super::kind::{Items, Kind, list, text};
+use crate::operations::procedures::installation::Installation;
+use crate::support::certify_as;
+use futures_util::future::LocalBoxFuture;
+use serde_json::json;
+
+pub struct Certificates;
+
+impl Kind for Certificates {
+    fn names(&self) -> &'static [&'static str] {
+        &["certificates"]
+    }
+
+    fn spaces(&self) -> &'static [&'static str] {
+        &["flotilla-certificates"]
+    }
+
+    fn format_level(&self) -> u64 {
+        5
+    }
+
+    fn write<'a>(&'a self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items> {
+        Box::pin(async move {
+            let (folder, name) =
+                (tempfile::tempdir().expect("a directory"), format!("shop{}.test", round % 3));
+            certify_as(folder.path(), &name).await;
+            let [chain, key] = ["node.pem", "node-key.pem"]
+                .map(|file| std::fs::read_to_string(folder.path().join(file)).expect("PEM"));
+            to.send("POST /v1/certificates", json!({"pem": format!("{chain}{key}")}).to_string()).await;
+            vec![(name, chain.into_bytes())]
+        })
+    }
+
+    fn read<'a>(&'a self, from: &'a Installation) -> LocalBoxFuture<'a, Items> {
+        Box::pin(async move {
+            let mut items = Items::new();
+            for listed in list(&from.get_json("/v1/certificates").await["certificates"]) {
+                let name = text(&listed["name"]);
+                let shown = from.get_json(&format!("/v1/certificates/{name}")).await;
+                items.push((name.to_owned(), text(&shown["chain"]).into()));
+            }
+            items
+        })
+    }
+}
