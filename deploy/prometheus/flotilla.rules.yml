@@ -133,6 +133,33 @@ groups:
             Keys are safe, and leases use cluster time, but schedules run early or late and log timestamps mislead. Use
             chrony or systemd-timesyncd to synchronise the clocks.
 
+      - alert: FlotillaVisitorCertificateOrderFails
+        expr: max without (instance) (flotilla_certificates_failing) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "Certificates for visitors whose order fails: {{ $value }}"
+          description: >-
+            The nodes keep the old certificate and retry. `flotilla doctor` shows the authority's reason.
+
+      - alert: FlotillaVisitorCertificateExpires
+        expr: max without (instance) (flotilla_certificates_expiring) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Certificates for visitors that expire soon: {{ $value }}"
+          description: >-
+            `flotilla cert list` names them. Replace them with `flotilla cert add` or `flotilla cert renew`.
+
+      - alert: FlotillaVisitorCertificateUnusable
+        expr: max without (instance) (flotilla_certificates_unusable) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Certificates for visitors that are expired or locked: {{ $value }}"
+          description: >-
+            Browsers refuse these sites. `flotilla doctor` names the certificates, and says how to replace them.
+
       # The threshold depends on both days and share of lifetime left, because one-day certificates are renewed automatically.
       - alert: FlotillaCertificateExpires
         expr: >-
