@@ -23,7 +23,7 @@ PAUSE_MAX_S = 5
 
 
 def run(*command: str) -> str:
-    result = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=180)
+    result = subprocess.run(command, check=False, stdout=subprocess.PIPE, text=True, timeout=180)
     assert result.returncode == 0, f"{command} exited with {result.returncode}: {result.stdout}"
     return result.stdout
 
@@ -160,8 +160,13 @@ class ShopScenario:
     def silence_node(self) -> None:
         """Drops the node's packets, also to the shop on its own machine, which must move to another node."""
         host = busiest_node(NODES)
-        ports = re.findall(r":(\d+) .*", ssh(host, 'ss -Hltne | grep "uid:$(id -u flotilla) "'))
-        rules = ["OUTPUT -m owner --uid-owner flotilla", f"INPUT -p tcp -m multiport --dports {','.join(ports)}"]
+        ports = ",".join(re.findall(r":(\d+) .*", ssh(host, 'ss -Hltne | grep "uid:$(id -u flotilla) "')))
+        rules = [
+            f"INPUT -p tcp -m multiport --dports {ports}",
+            "OUTPUT -m owner --uid-owner flotilla",
+            # A closed socket has no owner, and its last packets would tell the client to move.
+            f"OUTPUT -p tcp -m multiport --sports {ports}",
+        ]
         self.drop_packets("silent node", host, rules)
 
     def silence_machine(self) -> None:

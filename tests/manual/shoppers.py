@@ -127,6 +127,7 @@ class ClientTimeline:
         while not stop.wait(THINK_TIME_S):
             began = time.monotonic()
             browser.timeouts_in_a_row = 0
+            self.last_error = "no error"
             while not stop.is_set():
                 try:
                     action(browser)
