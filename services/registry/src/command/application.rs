@@ -25,6 +25,9 @@ pub(super) const FOREIGN_VARIABLES: &[&str] = &[
 /// How often the nodes' addresses and the certificate authority are read again.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
+/// A longer wait would delay the next look at the authority, which may be the cure.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(6);
+
 /// An application whose relay is running.
 pub(super) struct RelayedApplication {
     pub(super) variables: ApplicationVariables,
@@ -79,8 +82,7 @@ impl RelayedApplication {
     }
 
     async fn refresh_addresses(&mut self) -> Result<(), Failure> {
-        // A long wait would delay the next look at the authority, which may be the cure.
-        let client = self.client.borrow().with_deadline(REFRESH_INTERVAL * 3);
+        let client = self.client.borrow().with_deadline(REFRESH_TIMEOUT)?;
         let settings = discover(&client, &self.name).await?;
         self.relay.update(&settings.addresses, &settings.silent_nodes).map_err(Failure::from_error)
     }
