@@ -1,5 +1,7 @@
 //! `flotilla app`: isolation on a cluster with TLS and tokens, and interrupted commands.
 
+mod relay;
+
 use crate::support::{
     Cli, ClusterExt, Connection, DevCluster, RedisConnection, RunExt, ScratchDir, Socket, certify,
     configure_tls, flotilla, output, require_tokens, until,
@@ -81,7 +83,7 @@ async fn start_secure_cluster() -> (Cluster, AdminMachine) {
     let file = Some(configure_tls(home.root(), "required"));
     let mut cluster = Cluster::prepare(&Shape { file, groups: 1, ..Shape::default() }.with_few_shards());
     require_tokens(&mut cluster).await;
-    for service in ["redis", "s3", "balancer"] {
+    for service in ["redis", "s3", "kafka", "balancer"] {
         cluster.enable(service);
     }
     for id in 1..=3 {
