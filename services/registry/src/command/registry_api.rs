@@ -29,7 +29,19 @@ impl RegistryConnection {
         Self { client, uses_routes: AtomicBool::new(false) }
     }
 
+    /// Starts over if the client is replaced: the old one may wait for longer than a registration lasts.
     pub(super) async fn apply(&self, change: &InstanceChange) -> Result<InstanceChangeOutcome, Error> {
+        let mut clients = self.client.clone();
+        clients.mark_unchanged();
+        loop {
+            tokio::select! {
+                outcome = self.send_change(change) => return outcome,
+                Ok(()) = clients.changed() => {}
+            }
+        }
+    }
+
+    async fn send_change(&self, change: &InstanceChange) -> Result<InstanceChangeOutcome, Error> {
         let mut refusal = None;
         if !self.uses_routes.load(Relaxed) {
             match change.execute(self.keys()).await {
