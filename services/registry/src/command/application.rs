@@ -1,11 +1,11 @@
 //! `flotilla run --app`: gives the program its application's variables, and keeps the relay's view of the cluster current.
 
-use application_relay::ApplicationRelay;
 use applications::{ApplicationSettings, ApplicationVariables, discover};
 use client::{Client, Config};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use service_cli::profile::{NO_PROFILE, PROFILE_VARIABLE};
 use service_cli::{Failure, credentials};
+use service_relay::ApplicationRelay;
 use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
