@@ -89,7 +89,7 @@ impl NodeActivity {
             slow_threshold_us: node.slow_log.threshold_us(),
             slow_commands: node
                 .slow_log
-                .latest(ROWS_PER_PAGE)
+                .latest(None, ROWS_PER_PAGE)
                 .iter()
                 .map(|entry| summarize_entry(entry))
                 .collect(),

@@ -4,6 +4,7 @@
 //! time out.
 
 use crate::clients::{ClientRegistry, ConnectedClient, UnblockReply, is_id_of_node};
+use crate::confinement::is_visible_to;
 use crate::context::{ConnectionContext, ReplyMode};
 use axum::Json;
 use axum::extract::{Path, State};
@@ -60,9 +61,12 @@ struct ClientConnectionFilter {
     // Earlier releases refuse the field.
     #[serde(skip_serializing_if = "Option::is_none")]
     unblock: Option<UnblockReply>,
+    /// If set, only connections whose token is confined to this database are selected.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    private_database: Option<u16>,
 }
 
-/// The routes that query and close connections. They need the same permission as the Redis port.
+/// The routes that query and close connections. They need the right to write to all databases.
 pub(crate) fn client_routes() -> Routes {
     Routes::new()
         .route("POST /clients", Write, handle_peer_query, "queryClients", "Between nodes: run CLIENT")
@@ -91,7 +95,7 @@ pub(crate) async fn execute(
     subcommand: &[u8],
     arguments: &[Bytes],
 ) -> CommandResult {
-    let (own, host) = (&caller.registered.client, &caller.node.host);
+    let own = &caller.registered.client;
     match (subcommand.to_ascii_lowercase().as_slice(), arguments) {
         (b"help", []) => Ok(help_reply("CLIENT", SUBCOMMANDS)),
         (b"reply", [mode]) => {
@@ -103,7 +107,7 @@ pub(crate) async fn execute(
             };
             Ok(Reply::OK)
         }
-        (b"unblock", [id, reason @ ..]) => unblock(host, id, reason).await,
+        (b"unblock", [id, reason @ ..]) => unblock(caller, id, reason).await,
         (b"id", []) => Ok(Reply::Integer(i64::try_from(own.id).unwrap_or(i64::MAX))),
         (b"getname", []) => {
             let name = own.lock_attributes().name.clone();
@@ -125,7 +129,8 @@ pub(crate) async fn execute(
         }
         (b"info", []) => Ok(Reply::Text(own.client_list_line() + "\n")),
         (b"list", _) => {
-            let lines = ClientConnectionFilter::parse_list_arguments(arguments)?.run_on_all_nodes(host).await;
+            let lines =
+                ClientConnectionFilter::parse_list_arguments(arguments)?.run_on_all_nodes(caller).await;
             Ok(Reply::Text(lines.into_iter().map(|line| line + "\n").collect()))
         }
         (b"kill", [address]) => {
@@ -134,14 +139,14 @@ pub(crate) async fn execute(
                 kill: true,
                 ..ClientConnectionFilter::default()
             };
-            match query.run_on_all_nodes(host).await.is_empty() {
+            match query.run_on_all_nodes(caller).await.is_empty() {
                 true => reject_command("ERR No such client"),
                 false => Ok(Reply::OK),
             }
         }
         (b"kill", [_, ..]) => Ok(Reply::integer_from_count(
             ClientConnectionFilter::parse_kill_arguments(arguments, own.id)?
-                .run_on_all_nodes(host)
+                .run_on_all_nodes(caller)
                 .await
                 .len(),
         )),
@@ -158,7 +163,7 @@ pub(crate) fn set_name(caller: &ConnectionContext, name: &[u8]) -> CommandResult
     Ok(Reply::OK)
 }
 
-async fn unblock(host: &Host, id: &[u8], reason: &[Bytes]) -> CommandResult {
+async fn unblock(caller: &ConnectionContext, id: &[u8], reason: &[Bytes]) -> CommandResult {
     let unblock = Some(match reason {
         [] => UnblockReply::Timeout,
         [word] if is_keyword(word, "TIMEOUT") => UnblockReply::Timeout,
@@ -166,8 +171,13 @@ async fn unblock(host: &Host, id: &[u8], reason: &[Bytes]) -> CommandResult {
         _ => return reject_command("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"),
     });
     let Ok(id) = u64::try_from(parse_integer(id)?) else { return Ok(Reply::Integer(0)) };
-    let query = ClientConnectionFilter { ids: Some(vec![id]), unblock, ..ClientConnectionFilter::default() };
-    Ok(match query.run_on_owner(host, id).await {
+    let query = ClientConnectionFilter {
+        ids: Some(vec![id]),
+        unblock,
+        private_database: caller.channels.private_database(),
+        ..ClientConnectionFilter::default()
+    };
+    Ok(match query.run_on_owner(&caller.node.host, id).await {
         Ok(was_blocked) => Reply::Integer(was_blocked.into()),
         Err(error) => cluster_error_reply(&error),
     })
@@ -210,6 +220,7 @@ impl ClientConnectionFilter {
     fn matches_client(&self, client: &ConnectedClient) -> bool {
         let kind = if client.lock_attributes().channels == (0, 0) { "normal" } else { "pubsub" };
         self.ids.as_ref().is_none_or(|ids| ids.contains(&client.id))
+            && is_visible_to(self.private_database, client.lock_attributes().private_database)
             && self.skipped_id != Some(client.id)
             && self.address.as_ref().is_none_or(|address| *address == client.peer.to_string())
             && self.local_address.as_ref().is_none_or(|address| *address == client.local_address())
@@ -228,12 +239,14 @@ impl ClientConnectionFilter {
         selected.iter().map(|client| client.client_list_line()).collect()
     }
 
-    /// [`run_locally`](Self::run_locally) at all nodes that answer.
-    async fn run_on_all_nodes(&self, host: &Host) -> Vec<String> {
+    /// [`run_locally`](Self::run_locally) at all nodes that answer, for the connections that `caller` sees.
+    async fn run_on_all_nodes(mut self, caller: &ConnectionContext) -> Vec<String> {
+        self.private_database = caller.channels.private_database();
+        let (query, host) = (&self, &caller.node.host);
         let deadline = Instant::now() + PEER_TIMEOUT;
         let nodes = timeout_at(deadline, host.nodes()).await.ok().and_then(Result::ok).unwrap_or_default();
         let peers = nodes.iter().filter(|node| node.id != host.node()).map(|node| async move {
-            self.run_on_peer(host, &node.http, deadline).await.unwrap_or_else(|error| {
+            query.run_on_peer(host, &node.http, deadline).await.unwrap_or_else(|error| {
                 tracing::debug!(node = %node.id, %error, "another node does not list its Redis connections");
                 Vec::new()
             })

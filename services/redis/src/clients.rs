@@ -55,6 +55,8 @@ pub(crate) struct ClientAttributes {
     pub(crate) library: String,
     pub(crate) library_version: String,
     pub(crate) db: u16,
+    /// The database to which its token is confined.
+    pub(crate) private_database: Option<u16>,
     pub(crate) command: String,
     pub(crate) is_resp3: bool,
     /// Whether the connection is blocked in a command such as `BLPOP`.

@@ -1,10 +1,11 @@
 //! `CONFIG`. Keyspace events and eviction policies change for the cluster; the slow log's settings for one node, until it restarts.
 
+use crate::confinement::require_all_databases;
 use crate::context::ConnectionContext;
 use bytes::Bytes;
 use common::pattern::matches;
 use service_bus_engine::KEYSPACE_EVENT_PREFIXES;
-use service_keyspace::resp::{CommandResult, Reply, invalid_subcommand_error};
+use service_keyspace::resp::{CommandResult, Reply, invalid_subcommand_error, permission_error_text};
 use service_keyspace::{
     CommandError, EventFlags, EvictionPolicy, check_pattern, error_text, is_keyword, parse_integer,
     reject_command, syntax_error,
@@ -21,11 +22,12 @@ const SETTINGS: [(&str, &str); 7] = [
     ("list-max-listpack-size", "128"),
     ("proto-max-bulk-len", "16777216"),
     ("save", ""),
-    ("timeout", "0"),
+    ("tcp-keepalive", "300"),
 ];
 
 const EVENTS: &str = "notify-keyspace-events";
 const POLICY: &str = "maxmemory-policy";
+const TIMEOUT: &str = "timeout";
 const QUOTA: &str = "maxmemory";
 
 /// How long `CONFIG GET` waits for the cluster's settings.
@@ -53,7 +55,8 @@ pub(crate) async fn execute(caller: &ConnectionContext, arguments: &[Bytes]) -> 
                 node.engine.wait_for_settings().await.or_else(|error| reject_command(error_text(&error)))?;
             }
             let mut shared = vec![
-                (EVENTS, node.engine.event_flags().to_string()),
+                (TIMEOUT, idle_timeout_seconds(caller)),
+                (EVENTS, node.engine.event_flags_for(caller.channels.private_database()).to_string()),
                 (POLICY, node.engine.eviction_policy(caller.db).name().to_owned()),
             ];
             if wanted(QUOTA) {
@@ -93,8 +96,12 @@ pub(crate) async fn set(caller: &ConnectionContext, pairs: &[[Bytes; 2]]) -> Com
             (None, _) if is_keyword(name, EVENTS) => events = Some(parse_events(caller, value)?),
             (None, _) if is_keyword(name, POLICY) => policy = Some((caller.db, parse_policy(value)?)),
             (None, _) if is_keyword(name, QUOTA) => quota = Some(value),
+            (None, _) if is_keyword(name, TIMEOUT) && *value == idle_timeout_seconds(caller) => {}
             (None, _) => reject_config_change(name, value)?,
         }
+    }
+    if !changes.is_empty() {
+        require_all_databases(&caller.channels, "change the settings of the slow log")?;
     }
     if let Some(quota) = quota
         && *quota != quota_bytes(caller).await?.to_string()
@@ -104,11 +111,20 @@ pub(crate) async fn set(caller: &ConnectionContext, pairs: &[[Bytes; 2]]) -> Com
         return invalid_setting_error(QUOTA, &why);
     }
     if events.is_some() || policy.is_some() {
-        let change = caller.with_audit_principal(node.engine.change_settings(&node.host, events, policy));
+        let change = caller.with_audit_principal(node.engine.change_settings_for(
+            &node.host,
+            caller.channels.private_database(),
+            events,
+            policy,
+        ));
         change.await.or_else(|error| reject_command(error_text(&error)))?;
     }
     changes.into_iter().for_each(|(setting, value)| setting.store(value, Relaxed));
     Ok(Reply::OK)
+}
+
+fn idle_timeout_seconds(caller: &ConnectionContext) -> String {
+    caller.idle_timeout.unwrap_or_default().as_millis().div_ceil(1_000).to_string()
 }
 
 /// The quota of the selected database; 0 for none.
@@ -125,9 +141,11 @@ fn parse_events(caller: &ConnectionContext, letters: &[u8]) -> Result<EventFlags
     };
     let reaches_all = KEYSPACE_EVENT_PREFIXES.iter().all(|prefix| caller.channels.contains(prefix));
     if !reaches_all && events != caller.node.engine.event_flags() {
-        return reject_command(
-            "NOPERM this user has no permissions to access the channels of keyspace events",
-        );
+        return reject_command(permission_error_text(
+            &caller.channels,
+            "change the keyspace events",
+            "that needs --keys topics/__key",
+        ));
     }
     Ok(events)
 }

@@ -24,6 +24,9 @@ use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::coop::unconstrained;
 use tokio::time::timeout;
 
+/// The default and greatest `idle_timeout_ms`, which stands for Redis' `timeout 0`.
+pub(crate) const NO_IDLE_TIMEOUT_MS: u64 = 24 * 3_600_000;
+
 /// The most commands parsed in one batch.
 const COMMANDS_MAX: usize = 1_024;
 
@@ -63,9 +66,11 @@ impl RedisConnection {
     pub(crate) fn new(node: Arc<RedisNodeState>, socket: Connection) -> Self {
         let registered = node.clients.register(node.host.node(), socket.peer(), socket.local().ok());
         let memory = ConnectionMemory::new(node.host.memory(), socket.holder());
+        let idle_timeout =
+            Some(socket.idle_timeout()).filter(|it| *it < Duration::from_millis(NO_IDLE_TIMEOUT_MS));
         Self {
             client: registered.client.clone(),
-            session: RedisSession::new(node, registered, socket.pass(), memory),
+            session: RedisSession::new(node, registered, socket.pass(), memory, idle_timeout),
             reader: CommandParser::new(socket.message_bytes_max()),
             commands: VecDeque::new(),
             protocol_error: None,
@@ -79,6 +84,8 @@ impl RedisConnection {
         let (mut unauthenticated_bytes, mut streak) = (0, 0);
         loop {
             let is_known = self.session.caller.pass.is_good();
+            self.socket
+                .allow_idling(self.session.caller.idle_timeout.is_none() || self.session.is_subscribed());
             self.parse_commands(is_known);
             let is_open = match self.commands.is_empty() && self.protocol_error.is_none() {
                 true if streak >= streak_min
@@ -242,6 +249,7 @@ impl RedisConnection {
     /// Executes a command that waits for data. Returns whether the connection stays open.
     async fn execute_blocking(&mut self, command: ValidatedCommand, timeout_ms: u64) -> io::Result<bool> {
         self.flush().await?;
+        self.socket.allow_idling(true);
         let (name, Self { socket, session, reader, commands, out, client, .. }) =
             (command.spec.name, &mut *self);
         let waiting_bytes = commands.iter().chain([&command.words]).flatten().map(Bytes::len).sum();

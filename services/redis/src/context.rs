@@ -8,6 +8,7 @@ use service_host::{ConnectionAuth, TopicScope};
 use service_keyspace::resp::{Reply, execute_blocking};
 use service_keyspace::{CommandSpec, KeyLayout, PendingDelivery, ValidatedCommand};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A connection's credentials, database and protocol version.
 #[derive(Debug)]
@@ -16,12 +17,14 @@ pub(crate) struct ConnectionContext {
     pub(crate) registered: RegistrationGuard,
     /// The credentials that the client has presented.
     pub(crate) pass: ConnectionAuth,
-    /// The channels that those credentials reach.
+    /// The channels and databases that those credentials reach.
     pub(crate) channels: TopicScope,
     pub(crate) db: u16,
     /// Whether the client uses RESP3.
     pub(crate) is_resp3: bool,
     pub(crate) reply_mode: ReplyMode,
+    /// Applies unless it is subscribed or blocked.
+    pub(crate) idle_timeout: Option<Duration>,
 }
 
 /// The state of `CLIENT REPLY`. Only `On` sends replies; pushes are always sent.
@@ -44,6 +47,14 @@ impl ReplyMode {
 }
 
 impl ConnectionContext {
+    /// Applies the limits of the current credentials. A token of one database moves the connection there.
+    pub(crate) fn apply_credentials(&mut self) {
+        self.channels = self.pass.caller().redis_channel_scope();
+        self.db = self.channels.private_database().unwrap_or(self.db);
+        let mut shown = self.registered.client.lock_attributes();
+        (shown.db, shown.private_database) = (self.db, self.channels.private_database());
+    }
+
     /// A valid command of this client, for the engine.
     pub(crate) fn command(&self, spec: &'static CommandSpec, words: Vec<Bytes>) -> ValidatedCommand {
         ValidatedCommand {

@@ -5,7 +5,7 @@
 
 use client::Range;
 use service_host::{Failure, Host};
-use service_keyspace::{CommandEngine, DATABASES, KeyCensus};
+use service_keyspace::{CommandEngine, DATABASES, DatabaseUsage, KeyCensus};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
@@ -44,6 +44,16 @@ pub(crate) struct DatasetStats {
     /// The databases that have keys.
     pub(crate) databases: Vec<(u16, KeyCensus)>,
     records: u64,
+    /// By database.
+    usages: Vec<DatabaseUsage>,
+}
+
+impl DatasetStats {
+    pub(crate) fn retain_database(&mut self, db: u16) {
+        let usage = &self.usages[usize::from(db)];
+        (self.bytes, self.bytes_max) = (usage.bytes, usage.bytes_max);
+        self.databases.retain(|(listed, _)| *listed == db);
+    }
 }
 
 #[derive(Debug)]
@@ -147,6 +157,7 @@ async fn measure(host: &Host, engine: &CommandEngine) -> Result<DatasetStats, Fa
                 stats.bytes_max.zip(usage.bytes_max).map(|(sum, more)| sum.saturating_add(more));
         }
         stats.databases.extend((census.keys > 0).then_some((db, census)));
+        stats.usages.push(usage);
     }
     Ok(stats)
 }

@@ -1,5 +1,6 @@
 //! `INFO`. It leaves out a field that has no true value, because monitoring takes a 0 for a measurement.
 
+use crate::confinement::is_visible_to;
 use crate::dataset_stats::{DatasetStats, StatsDemand};
 use crate::node::RedisNodeState;
 use crate::sentinel::monitor::run_id;
@@ -9,14 +10,22 @@ use std::sync::atomic::Ordering::Relaxed;
 use tokio::time::Instant;
 
 /// The text of the named sections, or of all, for a client of the database `db`.
-pub(crate) async fn render(node: &RedisNodeState, db: u16, sections: &[Bytes]) -> String {
+pub(crate) async fn render(
+    node: &RedisNodeState,
+    db: u16,
+    private_database: Option<u16>,
+    sections: &[Bytes],
+) -> String {
     let is_named = |name: &str| sections.iter().any(|section| is_keyword(section, name));
     let wants_all = sections.is_empty() || ["all", "default", "everything"].into_iter().any(is_named);
-    let dataset = match wants_all || is_named("memory") || is_named("keyspace") {
+    let mut dataset = match wants_all || is_named("memory") || is_named("keyspace") {
         true if sections.is_empty() => node.dataset_stats.read(StatsDemand::Incidental).await,
         true => node.dataset_stats.read(StatsDemand::Explicit).await,
         false => None,
     };
+    if let (Some(dataset), Some(db)) = (&mut dataset, private_database) {
+        dataset.retain_database(db);
+    }
     let mut texts = Vec::new();
     let mut add = |section: &str, lines: &dyn Fn() -> String| {
         if wants_all || is_named(section) {
@@ -24,10 +33,10 @@ pub(crate) async fn render(node: &RedisNodeState, db: u16, sections: &[Bytes]) -
         }
     };
     add("Server", &|| server(node));
-    add("Clients", &|| clients(node));
+    add("Clients", &|| clients(node, private_database));
     add("Memory", &|| memory(dataset.as_ref(), node.engine.eviction_policy(db).name()));
     add("Persistence", &persistence);
-    add("Stats", &|| stats(node, dataset.as_ref()));
+    add("Stats", &|| stats(node, private_database, dataset.as_ref()));
     add("Replication", &|| lines([("role", "master".into()), ("connected_slaves", "0".into())]));
     add("Cluster", &|| lines([("cluster_enabled", "0".into())]));
     if let Some(dataset) = &dataset {
@@ -56,8 +65,9 @@ fn server(node: &RedisNodeState) -> String {
     ])
 }
 
-fn clients(node: &RedisNodeState) -> String {
-    let clients = node.clients.all_clients();
+fn clients(node: &RedisNodeState, viewer: Option<u16>) -> String {
+    let mut clients = node.clients.all_clients();
+    clients.retain(|client| is_visible_to(viewer, client.lock_attributes().private_database));
     let blocked = clients.iter().filter(|client| client.lock_attributes().is_blocked).count();
     lines([("connected_clients", clients.len().to_string()), ("blocked_clients", blocked.to_string())])
 }
@@ -87,7 +97,7 @@ fn persistence() -> String {
     ])
 }
 
-fn stats(node: &RedisNodeState, dataset: Option<&DatasetStats>) -> String {
+fn stats(node: &RedisNodeState, viewer: Option<u16>, dataset: Option<&DatasetStats>) -> String {
     let mut fields = vec![
         ("total_connections_received", node.clients.accepted_count().to_string()),
         ("total_commands_processed", node.clients.commands.load(Relaxed).to_string()),
@@ -95,6 +105,10 @@ fn stats(node: &RedisNodeState, dataset: Option<&DatasetStats>) -> String {
         ("instantaneous_ops_per_sec", node.command_rate.history(Instant::now())[0].to_string()),
         ("evicted_keys", node.engine.evicted_keys().to_string()),
     ];
+    // The node's counters include the other databases.
+    if viewer.is_some() {
+        fields.clear();
+    }
     // Not in the keyspace section, where some parsers take every line for a database.
     if dataset.is_some_and(|dataset| dataset.databases.iter().any(|(_, census)| census.is_estimate)) {
         fields.push(("keyspace_estimated", "1".into()));

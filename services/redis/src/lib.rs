@@ -16,6 +16,7 @@ mod command_info;
 mod command_rate;
 mod compat;
 mod config_command;
+mod confinement;
 mod connection;
 mod context;
 mod dataset_stats;
@@ -70,7 +71,8 @@ impl Service for RedisService {
 
     fn description(&self) -> &'static str {
         "Serves Redis clients. `message_bytes_max` bounds a whole command; from its default upward, 16 MiB are \
-         added for one large value. `message_timeout_ms` also bounds the time until a valid AUTH where tokens are required."
+         added for one large value. `message_timeout_ms` also bounds the time until a valid AUTH where tokens are required. \
+         At its default, `idle_timeout_ms` is off; a lower value spares subscribers and blocked clients."
     }
 
     fn required_services(&self) -> &'static [&'static str] {
@@ -79,11 +81,10 @@ impl Service for RedisService {
 
     fn settings(&self) -> Settings {
         let settings = Settings::listening("127.0.0.1:6379");
-        // Clients keep connections for hours.
         let doors = settings.doors.map(|doors| ListenerSettings {
             connections_max: 10_000,
             message_bytes_max: request::MESSAGE_BYTES_DEFAULT,
-            idle_timeout_ms: 24 * 3_600_000,
+            idle_timeout_ms: connection::NO_IDLE_TIMEOUT_MS,
             ..doors
         });
         Settings { doors, ..settings }
@@ -116,7 +117,7 @@ impl Service for RedisService {
         script_endpoint::register(&node);
         let tasks = node.engine.endpoint_tasks();
         let parts = Parts::new()
-            .routes(node.sentinel.add_route(api::routes(&node)))
+            .routes(node.sentinel.add_route(api::routes(&node)).require_whole_service(self.name()))
             .task(node.sentinel.task())
             .task(node.dataset_stats_task())
             .task(node.delivery_notice_task())

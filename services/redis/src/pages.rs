@@ -6,7 +6,7 @@ mod key_reference;
 mod key_value;
 
 use crate::node::RedisNodeState;
-use service_host::{ConsolePage, ConsolePageRequest, Failure, NavGroup, SearchRequest};
+use service_host::{Caller, ConsolePage, ConsolePageRequest, Failure, NavGroup, Right, SearchRequest};
 use std::sync::{Arc, Weak};
 
 pub(crate) fn endpoint_page() -> ConsolePage {
@@ -16,7 +16,7 @@ pub(crate) fn endpoint_page() -> ConsolePage {
 pub(crate) fn keys_page(node: &Arc<RedisNodeState>) -> ConsolePage {
     let (rendered, searched) = (Arc::downgrade(node), Arc::downgrade(node));
     let render = move |_, request: ConsolePageRequest| {
-        let node = upgrade(&rendered);
+        let node = open_databases(&rendered, &request.caller);
         async move {
             match request.query.contains_key("key") || request.query.contains_key("hex") {
                 true => key_value::render_page(&*node?, &request).await,
@@ -25,7 +25,7 @@ pub(crate) fn keys_page(node: &Arc<RedisNodeState>) -> ConsolePage {
         }
     };
     let search = move |_, request: SearchRequest| {
-        let node = upgrade(&searched);
+        let node = open_databases(&searched, &request.caller);
         async move { key_list::search(&*node?, &request).await }
     };
     ConsolePage::new("Redis keys", render)
@@ -37,6 +37,7 @@ pub(crate) fn keys_page(node: &Arc<RedisNodeState>) -> ConsolePage {
 }
 
 /// Pages hold the state weakly, because it holds the host, which holds them.
-fn upgrade(node: &Weak<RedisNodeState>) -> Result<Arc<RedisNodeState>, Failure> {
+fn open_databases(node: &Weak<RedisNodeState>, reader: &Caller) -> Result<Arc<RedisNodeState>, Failure> {
+    reader.may_use_whole_service(Right::Read, "redis")?;
     node.upgrade().ok_or_else(|| "this node is stopping".into())
 }

@@ -1,11 +1,13 @@
 //! Lets the node's scripts publish on the bus and call commands about the node.
 
+use crate::confinement::check_server_command;
 use crate::node::RedisNodeState;
 use crate::server_commands::{execute_node_command, wrong_arity_error};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use service_bus_engine::{Bus, Message};
 use service_host::TopicScope;
+use service_keyspace::resp::allowed_databases;
 use service_keyspace::{CommandError, Reply, ScriptEndpoint, register_script_endpoint};
 use std::sync::{Arc, Weak};
 
@@ -28,7 +30,11 @@ impl ScriptEndpoint for NodeScriptEndpoint {
                 return Reply::Error("CLUSTERDOWN this node is about to stop".into());
             };
             let name = String::from_utf8_lossy(&command[0]).to_lowercase();
-            match execute_node_command(&node, 0, &channels, &name, &command).await {
+            if let Err(refusal) = check_server_command(&channels, &name, &command[1..]) {
+                return refusal.into_reply();
+            }
+            let db = allowed_databases(&channels).start;
+            match execute_node_command(&node, db, &channels, &name, &command).await {
                 Some(result) => result.map_or_else(CommandError::into_reply, Reply::from),
                 None => wrong_arity_error(&command[0]).into(),
             }

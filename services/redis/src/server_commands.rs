@@ -109,7 +109,7 @@ pub(crate) async fn execute_node_command(
         ("ping", []) => Ok(Reply::Simple("PONG".into())),
         ("ping" | "echo", [text]) => Ok(Reply::Bulk(text.clone())),
         ("command", _) => command_info::execute(arguments),
-        ("info", _) => Ok(Reply::Text(info::render(node, db, arguments).await)),
+        ("info", _) => Ok(Reply::Text(info::render(node, db, channels.private_database(), arguments).await)),
         ("pubsub", _) => subscriptions::pubsub_command(&node.bus, channels, arguments),
         ("time", []) => wall_ms(node).await.map(|now| {
             Reply::Array(
@@ -137,7 +137,7 @@ async fn wall_ms(node: &RedisNodeState) -> Result<u64, CommandError> {
 /// sets none.
 fn authenticate(caller: &mut ConnectionContext, user: &[u8], token: &[u8]) -> Result<(), CommandError> {
     let shown = caller.pass.is_asked().then(|| caller.pass.show(&String::from_utf8_lossy(token)));
-    caller.channels = caller.pass.caller().topic_scope();
+    caller.apply_credentials();
     match shown {
         Some(Ok(())) => Ok(()),
         None if user == DEFAULT_USER => Ok(()),
@@ -210,11 +210,12 @@ async fn slowlog(
     arguments: &[Bytes],
 ) -> CommandResult {
     const COUNT_DEFAULT: usize = 10;
+    let viewer = channels.private_database();
     let count = match (subcommand.to_ascii_lowercase().as_slice(), arguments) {
         (b"help", []) => return Ok(help_reply("SLOWLOG", SLOWLOG_SUBCOMMANDS)),
-        (b"len", []) => return Ok(Reply::integer_from_count(node.slow_log.entry_count())),
+        (b"len", []) => return Ok(Reply::integer_from_count(node.slow_log.latest(viewer, usize::MAX).len())),
         (b"reset", []) => {
-            node.slow_log.reset();
+            node.slow_log.reset(viewer);
             return Ok(Reply::OK);
         }
         (b"get", []) => COUNT_DEFAULT,
@@ -224,7 +225,7 @@ async fn slowlog(
         },
         _ => return invalid_subcommand_error("SLOWLOG", subcommand),
     };
-    let entries = node.slow_log.latest(count);
+    let entries = node.slow_log.latest(viewer, count);
     let now_ms = if entries.is_empty() { 0 } else { wall_ms(node).await? };
     Ok(Reply::Array(entries.iter().map(|entry| entry.to_reply(now_ms, channels)).collect()))
 }

@@ -3,6 +3,7 @@
 mod sharing;
 
 use crate::clients::RegistrationGuard;
+use crate::confinement::check_server_command;
 use crate::context::{ConnectionContext, ReplyMode};
 use crate::memory::{ConnectionMemory, memory_error_reply};
 use crate::multi::MultiCommandQueue;
@@ -16,10 +17,11 @@ use bytes::Bytes;
 use client::{AuditPrincipal, Error};
 use common::sort::SortIndirect;
 use service_bus_engine::BufferMemory;
-use service_host::{ConnectionAuth, OperationMetrics};
+use service_host::{ConnectionAuth, OperationMetrics, TopicScope};
 use service_keyspace::resp::{
-    CommandResult, NOT_EXECUTED, Reply, StreamedRead, channel_access_error, cluster_error_reply,
-    execute_read_batch, execute_write_batch, is_streamable, needs_streaming, random_key, scan_page,
+    CommandResult, NOT_EXECUTED, Reply, StreamedRead, allowed_databases, channel_access_error,
+    check_database, cluster_error_reply, execute_read_batch, execute_write_batch, is_streamable,
+    needs_streaming, random_key, scan_page,
 };
 use service_keyspace::{
     AtomicCommandBatch, CommandEffect, CommandEngine, CommandSpec, NO_SCRIPT, PipelineBatchTally,
@@ -97,17 +99,19 @@ impl RedisSession {
         registered: RegistrationGuard,
         pass: ConnectionAuth,
         memory: ConnectionMemory,
+        idle_timeout: Option<Duration>,
     ) -> Self {
-        let channels = pass.caller().topic_scope();
-        let caller = ConnectionContext {
+        let mut caller = ConnectionContext {
             node,
             registered,
             pass,
-            channels,
+            channels: TopicScope::default(),
             db: 0,
             is_resp3: false,
             reply_mode: ReplyMode::On,
+            idle_timeout,
         };
+        caller.apply_credentials();
         Self {
             caller,
             memory,
@@ -124,7 +128,7 @@ impl RedisSession {
         &self.caller.node.engine
     }
 
-    fn is_subscribed(&self) -> bool {
+    pub(crate) fn is_subscribed(&self) -> bool {
         self.subscriptions.as_ref().is_some_and(|all| all.channel_and_pattern_counts() != (0, 0))
     }
 
@@ -270,7 +274,7 @@ impl RedisSession {
             record(self, out);
             return name.ends_with("unsubscribe").then_some(ConnectionNextStep::InsertMessages(start));
         }
-        let was_subscribed = self.is_subscribed();
+        let (was_subscribed, old_database) = (self.is_subscribed(), self.caller.channels.private_database());
         let reply = if self.queued.is_some() {
             let reply = self.handle_in_transaction(command).await;
             self.memory
@@ -305,7 +309,9 @@ impl RedisSession {
         record(self, out);
         // As in Redis, a subscriber is disconnected when it loses the permission for one of its channels.
         let may_stay = self.subscriptions.as_mut().is_none_or(|all| all.change_scope(&self.caller.channels));
-        if !may_stay {
+        // The same goes for watched keys: `EXEC` may neither check those of another database nor ignore them.
+        let has_moved = self.caller.channels.private_database().is_some_and(|db| Some(db) != old_database);
+        if !may_stay || (has_moved && self.watched.is_watching()) {
             return Some(ConnectionNextStep::Close);
         }
         // The transaction may have unsubscribed. Otherwise its own messages follow its reply.
@@ -386,7 +392,8 @@ impl RedisSession {
 
     /// Replaces a script's SHA-1 with its source, and stores a script that the command supplies.
     async fn resolve_script(&mut self, mut command: Vec<Bytes>) -> Result<Vec<Bytes>, Reply> {
-        match self.caller.node.scripts.resolve_script(self.engine(), &mut command).await {
+        let db = allowed_databases(&self.caller.channels).start;
+        match self.caller.node.scripts.resolve_script_in(self.engine(), db, &mut command).await {
             // `EXEC` looks for an unknown script again: the transaction may load it.
             Ok(is_known) if is_known || self.queued.is_some() => Ok(command),
             Ok(_) => Err(Reply::Error(NO_SCRIPT.into())),
@@ -442,6 +449,10 @@ impl RedisSession {
         let listening = self
             .subscriptions
             .get_or_insert_with(|| ChannelSubscriptions::new(bus, events, &self.caller.channels));
+        // A transaction may have changed the token.
+        if !listening.change_scope(&self.caller.channels) && !command.ends_with("unsubscribe") {
+            return vec![Reply::Error("ERR unsubscribe before AUTH with a token for other channels".into())];
+        }
         let replies = listening.update_subscriptions(command, names).await;
         self.caller.registered.client.lock_attributes().channels = listening.channel_and_pattern_counts();
         replies
@@ -646,6 +657,8 @@ impl RedisSession {
     async fn try_execute_session_command(&mut self, command: &[Bytes]) -> CommandResult {
         let name = String::from_utf8_lossy(&command[0]).to_lowercase();
         let arguments = &command[1..];
+        check_server_command(&self.caller.channels, &name, arguments)?;
+        let databases = allowed_databases(&self.caller.channels);
         let all_keys = self.engine().database_client(self.caller.db).clone();
         let to_reply =
             |walked: Result<Reply, Error>| Ok(walked.unwrap_or_else(|error| cluster_error_reply(&error)));
@@ -663,7 +676,7 @@ impl RedisSession {
                 Ok(Reply::OK)
             }
             ("select", [db]) => {
-                self.switch_database(parse_db_index(db)?);
+                self.switch_database(check_database(&self.caller.channels, parse_db_index(db)?)?);
                 Ok(Reply::OK)
             }
             ("reset", []) => {
@@ -671,8 +684,8 @@ impl RedisSession {
                 (self.caller.db, self.caller.is_resp3, self.subscriptions) = (0, false, None);
                 self.caller.reply_mode = ReplyMode::On;
                 self.caller.pass.log_out();
-                self.caller.channels = self.caller.pass.caller().topic_scope();
                 self.caller.registered.client.lock_attributes().reset();
+                self.caller.apply_credentials();
                 self.caller.node.bus.wait_for_propagation().await;
                 Ok(Reply::Simple("RESET".into()))
             }
@@ -685,9 +698,12 @@ impl RedisSession {
                 let refusal = channel_access_error(&self.caller.channels, name.as_bytes(), arguments);
                 Ok(refusal.unwrap_or_else(|| publish(&self.caller, name == "spublish", channel, payload)))
             }
-            ("script", [subcommand, rest @ ..]) => {
-                Ok(self.caller.node.scripts.run_subcommand(self.engine(), subcommand, rest).await)
-            }
+            ("script", [subcommand, rest @ ..]) => Ok(self
+                .caller
+                .node
+                .scripts
+                .run_subcommand(self.engine(), databases.start, subcommand, rest)
+                .await),
             ("keys", [pattern]) => {
                 check_pattern(pattern)?;
                 let keys = find_matching_keys(&all_keys, pattern).await;
@@ -705,8 +721,9 @@ impl RedisSession {
                 to_reply(remove_all_keys(&all_keys).await.map(|()| Reply::OK))
             }
             ("flushall", []) | ("flushall", [_]) => {
-                for db in self.engine().maintenance_clients(&self.caller.node.host) {
-                    match remove_all_keys(&db).await {
+                let clients = self.engine().maintenance_clients(&self.caller.node.host);
+                for db in databases {
+                    match remove_all_keys(&clients[usize::from(db)]).await {
                         Ok(()) => {}
                         // The database has not been used yet.
                         Err(Error::Rejected { code: client::Code::UnknownSpace, .. }) => {}

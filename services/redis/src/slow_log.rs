@@ -3,6 +3,7 @@
 //! A command's time includes its wait for a quorum. Commands that may block are never logged, and credentials are never stored.
 
 use crate::clients::ConnectedClient;
+use crate::confinement::is_visible_to;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use service_host::TopicScope;
@@ -52,6 +53,7 @@ pub(crate) struct SlowLogEntry {
     pub(crate) batch_commands: usize,
     pub(crate) peer: SocketAddr,
     pub(crate) client_name: String,
+    private_database: Option<u16>,
 }
 
 /// The first words of a command, kept while it runs. They share the command's buffers.
@@ -86,6 +88,7 @@ impl SlowLog {
             return;
         }
         let (words, client_name) = (first().into_logged_words(), client.lock_attributes().name.clone());
+        let private_database = client.lock_attributes().private_database;
         let mut entries = self.entries.lock();
         let (id, ended_at, peer) = (self.next_id.fetch_add(1, Relaxed), Instant::now(), client.peer);
         entries.push_front(Arc::new(SlowLogEntry {
@@ -96,20 +99,24 @@ impl SlowLog {
             batch_commands,
             peer,
             client_name,
+            private_database,
         }));
         entries.truncate(self.length_max.load(Relaxed) as usize);
     }
 
-    pub(crate) fn latest(&self, count: usize) -> Vec<Arc<SlowLogEntry>> {
-        self.entries.lock().iter().take(count).cloned().collect()
+    /// `viewer` is the private database of the client that asks.
+    pub(crate) fn latest(&self, viewer: Option<u16>, count: usize) -> Vec<Arc<SlowLogEntry>> {
+        let entries = self.entries.lock();
+        entries
+            .iter()
+            .filter(|entry| is_visible_to(viewer, entry.private_database))
+            .take(count)
+            .cloned()
+            .collect()
     }
 
-    pub(crate) fn entry_count(&self) -> usize {
-        self.entries.lock().len()
-    }
-
-    pub(crate) fn reset(&self) {
-        self.entries.lock().clear();
+    pub(crate) fn reset(&self, viewer: Option<u16>) {
+        self.entries.lock().retain(|entry| !is_visible_to(viewer, entry.private_database));
     }
 
     pub(crate) fn threshold_us(&self) -> i64 {

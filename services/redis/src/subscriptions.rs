@@ -10,9 +10,11 @@ use service_bus_engine::{
     BufferMemory, Bus, Message, OutgoingPayload, OverflowPolicy, QueueLimits, QueuedMessage, Subscriber,
     SubscriptionPermit, TopicFilter, is_internal_topic,
 };
-use service_host::{Problem, Right, TopicScope};
-use service_keyspace::resp::{CommandResult, Reply, help_reply, invalid_subcommand_error};
-use service_keyspace::{SHARDED, check_pattern, encode_pushes, is_keyword, reject_command, sharded_topic};
+use service_host::{Problem, Right, TopicScope, is_private_topic};
+use service_keyspace::resp::{
+    CommandResult, Reply, channel_topic, help_reply, invalid_subcommand_error, topic_prefix,
+};
+use service_keyspace::{check_pattern, encode_pushes, is_keyword, reject_command};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -80,18 +82,22 @@ impl ChannelSubscriptions {
         }
     }
 
-    /// Applies the scope of the connection's current token; false if a subscribed channel is outside it.
+    /// Applies the scope of the connection's current token, unless a subscription is outside it. Returns whether it applies.
     pub(crate) fn change_scope(&mut self, scope: &TopicScope) -> bool {
         if self.scope == *scope {
             return true;
         }
-        self.scope = scope.clone();
-        self.subscriber.limit_patterns_to(scope.clone());
-        self.channels
-            .keys()
-            .filter(|channel| !is_event_channel(channel))
-            .chain(self.sharded.keys())
-            .all(|channel| scope.contains(channel))
+        let is_covered = if self.scope.private_database() == scope.private_database() {
+            let channels = self.channels.keys().filter(|channel| !is_event_channel(channel));
+            channels.chain(self.sharded.keys()).all(|channel| scope.contains(channel))
+        } else {
+            self.channel_and_pattern_counts() == (0, 0) && self.queued_count() == 0
+        };
+        if is_covered {
+            self.scope = scope.clone();
+            self.subscriber.limit_patterns_to(scope.clone());
+        }
+        is_covered
     }
 
     /// The numbers of subscribed channels and patterns.
@@ -113,7 +119,9 @@ impl ChannelSubscriptions {
         let begins = !name.contains("unsub");
         let names =
             if names.is_empty() { self.name_set_for(name).keys().cloned().collect() } else { names.to_vec() };
-        let admit = |text: &Bytes| self.bus.quota().admit(Right::Write, SHARDED.len() + text.len(), 0);
+        let database = self.scope.private_database();
+        let prefix_bytes = topic_prefix(database, true).len().max(topic_prefix(database, false).len());
+        let admit = |text: &Bytes| self.bus.quota().admit(Right::Write, prefix_bytes + text.len(), 0);
         let mut permits = match names.iter().filter(|_| begins).map(admit).collect::<Result<Vec<_>, _>>() {
             Ok(permits) => permits.into_iter(),
             Err(Problem { detail, .. }) => return vec![Reply::Error(format!("TRYAGAIN {detail}").into())],
@@ -123,9 +131,9 @@ impl ChannelSubscriptions {
             // The original would keep a whole read buffer alive.
             let text = &Bytes::copy_from_slice(text);
             let interest = match name.as_bytes()[0] {
-                b'p' => TopicFilter::Glob(text.clone()),
-                b's' if name != "subscribe" => TopicFilter::Topic(sharded_topic(text)),
-                _ => TopicFilter::Topic(text.clone()),
+                b'p' => TopicFilter::Glob(channel_topic(database, false, text)),
+                b's' if name != "subscribe" => TopicFilter::Topic(channel_topic(database, true, text)),
+                _ => TopicFilter::Topic(channel_topic(database, false, text)),
             };
             if let Some(permit) = permits.next() {
                 self.name_set_for(name).insert(text.clone(), permit);
@@ -214,8 +222,12 @@ impl ChannelSubscriptions {
             batch.extend(take(BATCH_BYTES - 2 * SMALL_BATCH_BYTES)?);
         }
         let count = batch.len();
+        let [plain, sharded] =
+            [false, true].map(|is_sharded| topic_prefix(self.scope.private_database(), is_sharded));
         if self.sentinel_position.is_some() {
-            batch.retain(|queued| !is_event_channel(&queued.message.topic));
+            batch.retain(|queued| {
+                !queued.message.topic.strip_prefix(&plain[..]).is_some_and(is_event_channel)
+            });
         }
         let long = batch.pop_if(|last| is_long(last));
         let is_alike = |one: &QueuedMessage, next: &QueuedMessage| {
@@ -223,10 +235,12 @@ impl ChannelSubscriptions {
         };
         for run in batch.chunk_by(is_alike) {
             let payloads = run.iter().map(|queued| &*queued.message.payload);
-            with_push_prefix(&run[0], |prefix| encode_pushes(prefix, payloads, is_modern, out));
+            with_push_prefix(&run[0], &plain, &sharded, |prefix| {
+                encode_pushes(prefix, payloads, is_modern, out)
+            });
         }
         let Some(long) = long else { return Ok((count, None)) };
-        with_push_prefix(&long, |prefix| {
+        with_push_prefix(&long, &plain, &sharded, |prefix| {
             out.extend(format!("{}{}\r\n", if is_modern { '>' } else { '*' }, prefix.len() + 1).bytes());
             prefix.iter().for_each(|text| Reply::bulk_from_text(text).encode(is_modern, out));
         });
@@ -235,13 +249,21 @@ impl ChannelSubscriptions {
     }
 }
 
-/// Calls `consume` with the strings that precede a message's payload in its push.
-fn with_push_prefix<T>(queued: &QueuedMessage, consume: impl FnOnce(&[&[u8]]) -> T) -> T {
+/// Calls `consume` with the strings that precede a message's payload in its push. `plain` and `sharded` are the prefixes of the
+/// subscriber's topics.
+fn with_push_prefix<T>(
+    queued: &QueuedMessage,
+    plain: &[u8],
+    sharded: &[u8],
+    consume: impl FnOnce(&[&[u8]]) -> T,
+) -> T {
     let topic = &queued.message.topic;
-    match (topic.strip_prefix(SHARDED), &queued.pattern) {
+    match (topic.strip_prefix(sharded), &queued.pattern) {
         (Some(channel), _) => consume(&[b"smessage", channel]),
-        (None, None) => consume(&[b"message", topic]),
-        (None, Some(pattern)) => consume(&[b"pmessage", pattern.text(), topic]),
+        (None, None) => consume(&[b"message", &topic[plain.len()..]]),
+        (None, Some(pattern)) => {
+            consume(&[b"pmessage", &pattern.text()[plain.len()..], &topic[plain.len()..]])
+        }
     }
 }
 
@@ -252,7 +274,7 @@ pub(crate) fn publish(
     channel: &Bytes,
     payload: &Bytes,
 ) -> Reply {
-    let topic = if is_sharded { sharded_topic(channel) } else { channel.clone() };
+    let topic = channel_topic(caller.channels.private_database(), is_sharded, channel);
     let message = Message { topic, payload: payload.clone(), ..Message::default() };
     Reply::integer_from_count(caller.node.bus.say(message))
 }
@@ -263,8 +285,16 @@ pub(crate) fn pubsub_command(bus: &Bus, scope: &TopicScope, arguments: &[Bytes])
     let is_about =
         |what: &[u8], word: &str| is_keyword(what, word) || is_keyword(what, &format!("SHARD{word}"));
     let is_sharded = arguments.first().is_some_and(|what| what.len() > 5 && is_keyword(&what[..5], "SHARD"));
+    let prefix = topic_prefix(scope.private_database(), is_sharded);
+    let is_own_pattern = |pattern: &[u8]| {
+        if prefix.is_empty() {
+            !is_private_topic(pattern) && scope.contains(pattern)
+        } else {
+            pattern.starts_with(&prefix)
+        }
+    };
     let channels = subscriptions.iter().filter_map(|(interest, count)| match interest {
-        TopicFilter::Topic(topic) if is_sharded => Some((topic.strip_prefix(SHARDED)?, *count)),
+        TopicFilter::Topic(topic) if !prefix.is_empty() => Some((topic.strip_prefix(&prefix[..])?, *count)),
         TopicFilter::Topic(topic) if !is_internal_topic(topic) => Some((&topic[..], *count)),
         _ => None,
     });
@@ -284,7 +314,7 @@ pub(crate) fn pubsub_command(bus: &Bus, scope: &TopicScope, arguments: &[Bytes])
         [what] if is_keyword(what, "NUMPAT") => Ok(Reply::integer_from_count(
             subscriptions
                 .keys()
-                .filter(|interest| matches!(interest, TopicFilter::Glob(pattern) if scope.contains(pattern)))
+                .filter(|interest| matches!(interest, TopicFilter::Glob(pattern) if is_own_pattern(pattern)))
                 .count(),
         )),
         [what] if is_keyword(what, "HELP") => Ok(help_reply("PUBSUB", PUBSUB_SUBCOMMANDS)),
@@ -298,6 +328,7 @@ mod tests {
     use super::*;
     use service_host::{MemoryClass, RequestMemory};
     use service_keyspace::resp::channel_access_error;
+    use service_keyspace::sharded_topic;
 
     /// Queued messages of all three kinds leave in one write, in order, as arrays in RESP2 and as pushes in RESP3.
     #[tokio::test]

@@ -16,6 +16,7 @@ use service_host::{Caller, ConsolePageRequest, Endpoint, Failure, Host, Permissi
 const RATE_SECONDS: usize = 5;
 
 pub(super) async fn render_page(host: Host, request: ConsolePageRequest) -> Result<Markup, Failure> {
+    request.caller.may_use_whole_service(Right::Read, "redis")?;
     let (listing, cli) = (Listing::new("/redis", &request), RedisCli::for_node(&host).await?);
     let survey = host
         .survey_nodes::<NodeActivity>(&format!("/v1/redis/activity?filter={}", url_encode(listing.filter())))

@@ -10,6 +10,7 @@ use crate::events::EventClass;
 use crate::head_scan::{ScannedHead, scan_heads};
 use crate::key_layout::encode_head_key;
 use crate::keys;
+use crate::limits::DATABASES;
 use crate::reply::Reply;
 use crate::settings::KeyspaceSettings;
 use crate::sweep::unchanged_precondition;
@@ -132,8 +133,8 @@ pub(crate) async fn run_deadline_scans(engine: &CommandEngine, host: &Host) -> I
     let mut changes = engine.monitor.settings.subscribe();
     let mut backfill = BackfillProgress::default();
     loop {
-        let events = changes.borrow_and_update().settings.events;
-        let is_needed = events.selects(EventClass::Expired) || events.selects(EventClass::Hash);
+        let settings = changes.borrow_and_update().settings;
+        let is_needed = (0..DATABASES).any(|db| needs_scans(&settings, db));
         if is_needed && let Err(error) = scan_deadlines(engine, host, &mut backfill).await {
             tracing::warn!(%error, "cannot scan Redis keys for deadlines; expiry events may be late");
         }
@@ -145,6 +146,11 @@ pub(crate) async fn run_deadline_scans(engine: &CommandEngine, host: &Host) -> I
     }
 }
 
+fn needs_scans(settings: &KeyspaceSettings, db: u16) -> bool {
+    let events = settings.events_in(db);
+    events.selects(EventClass::Expired) || events.selects(EventClass::Hash)
+}
+
 async fn scan_deadlines(
     engine: &CommandEngine,
     host: &Host,
@@ -153,7 +159,12 @@ async fn scan_deadlines(
     let (settings, unchanged) = engine.monitor.settings.read().await?;
     backfill.begin_scan(unchanged);
     for (db, keys) in (0..).zip(engine.maintenance_clients(host)) {
-        let needs_backfill = settings.needs_backfill && !backfill.done.contains(&db);
+        if !needs_scans(&settings, db) {
+            continue;
+        }
+        let needs_backfill = (settings.needs_backfill
+            || settings.private_backfills.get(usize::from(db)) == Some(&true))
+            && !backfill.done.contains(&db);
         let (mut cursor, mut refusal) = (Vec::new(), None);
         loop {
             let heads = match scan_heads(&keys, &mut cursor).await {
@@ -166,7 +177,7 @@ async fn scan_deadlines(
             };
             let time = host.cluster_time().await?;
             if needs_backfill && refusal.is_none() {
-                refusal = add_grace_periods(engine, db, &heads, settings.expiry_grace_ms(), time).await?;
+                refusal = add_grace_periods(engine, db, &heads, &settings, time).await?;
             }
             for ScannedHead { record, .. } in heads {
                 engine.monitor.set_timer(db, &record.key, &record.value, time.latest_ms() + SCAN_HORIZON_MS);
@@ -180,12 +191,10 @@ async fn scan_deadlines(
             backfill.record(db, refusal);
         }
     }
-    if settings.needs_backfill && backfill.refused.is_empty() {
-        engine
-            .monitor
-            .settings
-            .write_if(KeyspaceSettings { needs_backfill: false, ..settings }, unchanged)
-            .await?;
+    let completed =
+        KeyspaceSettings { needs_backfill: false, private_backfills: Default::default(), ..settings };
+    if settings != completed && backfill.refused.is_empty() {
+        engine.monitor.settings.write_if(completed, unchanged).await?;
     }
     Ok(())
 }
@@ -196,11 +205,11 @@ async fn add_grace_periods(
     engine: &CommandEngine,
     db: u16,
     heads: &[ScannedHead],
-    grace_ms: u64,
+    settings: &KeyspaceSettings,
     time: ClusterTime,
 ) -> Result<Option<Error>, Error> {
     let mut key_refusal = None;
-    let store = engine.store.clone().with_expiry_grace(grace_ms);
+    let store = engine.store.clone().with_expiry_grace(settings.expiry_reports());
     for heads in heads.chunks(CONCURRENT_EXPIRIES_MAX) {
         let mut writes = Vec::new();
         for ScannedHead { head, record, .. } in heads.iter().filter(|found| found.head.expires_at_ms != 0) {

@@ -1,12 +1,13 @@
 //! Validates channel names and maps them to bus topics.
 
 use crate::arguments::is_keyword;
+use crate::confinement::permission_error_text;
 use crate::error::{CommandError, reject_command};
 use crate::limits::{CHANNEL_BYTES_MAX, check_length};
 use crate::reply::Reply;
 use crate::scan::check_pattern;
 use bytes::Bytes;
-use service_host::{TopicScope, is_private_topic};
+use service_host::{PEER_TOPIC_PREFIX, TopicScope, is_private_topic};
 
 /// The longest message, in bytes: what the bus carries between nodes.
 const PAYLOAD_BYTES_MAX: usize = 16 << 20;
@@ -19,8 +20,23 @@ pub fn sharded_topic(channel: &[u8]) -> Bytes {
 /// The prefix of those topics; no user's topic has it.
 pub const SHARDED: &[u8] = b"\0sharded\0";
 
-/// Redis' error for a channel that the user may not access.
-const REFUSED: &str = "NOPERM this user has no permissions to access one of the channels used as arguments";
+/// What precedes a channel's name in its topic. No client can name or match the prefix of a private database.
+pub fn topic_prefix(private_database: Option<u16>, is_sharded: bool) -> Bytes {
+    match (private_database, is_sharded) {
+        (None, false) => Bytes::new(),
+        (None, true) => Bytes::from_static(SHARDED),
+        (Some(db), _) => {
+            let kind = if is_sharded { "sharded" } else { "channels" };
+            [PEER_TOPIC_PREFIX, format!("redis.{db}.{kind}.").as_bytes()].concat().into()
+        }
+    }
+}
+
+/// The bus topic for a channel, or the bus pattern for a pattern.
+pub fn channel_topic(private_database: Option<u16>, is_sharded: bool, channel: &Bytes) -> Bytes {
+    let prefix = topic_prefix(private_database, is_sharded);
+    if prefix.is_empty() { channel.clone() } else { [&prefix[..], &channel[..]].concat().into() }
+}
 
 /// The error reply if a client with this scope may not execute the command `name` because of its channels. Any pattern is within
 /// the scope, which filters its messages instead.
@@ -43,10 +59,17 @@ pub(crate) fn check_channel_access(
         _ => check_length("a channel name", channel.len(), CHANNEL_BYTES_MAX),
     })?;
     check_length("a message", payloads.first().map_or(0, Bytes::len), PAYLOAD_BYTES_MAX)?;
-    let is_refused = |channel: &Bytes| match name {
-        "spublish" | "ssubscribe" => !scope.contains(channel),
-        "psubscribe" => is_private_topic(channel),
-        _ => is_private_topic(channel) || !scope.contains(channel),
-    };
-    if channels.iter().any(is_refused) { reject_command(REFUSED) } else { Ok(()) }
+    let has_own_namespace = matches!(name, "spublish" | "ssubscribe") || scope.private_database().is_some();
+    for channel in channels {
+        let cure = if !has_own_namespace && is_private_topic(channel) {
+            "another service has reserved it; choose another name"
+        } else if name != "psubscribe" && !scope.contains(channel) {
+            "its --keys topics/PREFIX also limits channels; give it --scope redis:write:DATABASE with `flotilla token edit`"
+        } else {
+            continue;
+        };
+        let action = format!("use the channel {}", channel.escape_ascii());
+        return reject_command(permission_error_text(scope, &action, cure));
+    }
+    Ok(())
 }

@@ -24,7 +24,7 @@ pub(crate) fn run_with_events(
     spec: &CommandSpec,
     arguments: &[Bytes],
 ) -> CommandResult {
-    if !view.settings.events.is_enabled() {
+    if !view.settings.may_have_events() {
         return (spec.run)(view, arguments);
     }
     // Those of a failed command, or of a script's `FLUSHDB`.
@@ -58,7 +58,8 @@ fn notify_misses(
     spec: &CommandSpec,
     arguments: &[Bytes],
 ) -> Result<(), CommandError> {
-    if view.settings.events.selects(KeyMiss) && !matches!(spec.name, "probe" | "memory" | "object" | "xread")
+    if view.settings.events_in(view.db).selects(KeyMiss)
+        && !matches!(spec.name, "probe" | "memory" | "object" | "xread")
     {
         for key in spec.key_arguments(arguments) {
             if view.read_head(key)?.is_none() {

@@ -1,12 +1,12 @@
 //! The commands that a script can call: those of the [table](crate::command_table), and those that a session otherwise answers itself.
 
 use crate::arguments::is_keyword;
-use crate::channels::{self, sharded_topic};
+use crate::channels::{self, channel_topic};
 use crate::command_events::run_with_events;
 use crate::command_table::CommandEffect::{Reads, Writes};
 use crate::command_table::{self, CommandEffect, CommandHandler, CommandSpec, matches_arity};
 use crate::error::{CommandError, CommandResult, reject_command};
-use crate::keys::parse_db_index;
+use crate::keys::parse_allowed_database;
 use crate::limits::{KEY_BYTES_MAX, check_length};
 use crate::reply::Reply;
 use crate::script_context::MissingScriptInput;
@@ -156,7 +156,7 @@ fn ping(_: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
 
 /// Selects a database until the script ends.
 fn select_in_script(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    view.db = parse_db_index(&arguments[0])?;
+    view.db = parse_allowed_database(view, &arguments[0])?;
     Ok(Reply::OK)
 }
 
@@ -170,17 +170,18 @@ fn time(view: &mut TxnView<'_>, _: &[Bytes]) -> CommandResult {
 
 fn publish(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     channels::check_channel_access(&view.script.channels, b"publish", arguments)?;
-    buffer_publish(view, arguments[0].clone(), &arguments[1])
+    buffer_publish(view, false, arguments)
 }
 
 fn spublish(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     channels::check_channel_access(&view.script.channels, b"spublish", arguments)?;
-    buffer_publish(view, sharded_topic(&arguments[0]), &arguments[1])
+    buffer_publish(view, true, arguments)
 }
 
-fn buffer_publish(view: &mut TxnView<'_>, topic: Bytes, payload: &Bytes) -> CommandResult {
+fn buffer_publish(view: &mut TxnView<'_>, is_sharded: bool, arguments: &[Bytes]) -> CommandResult {
+    let topic = channel_topic(view.script.channels.private_database(), is_sharded, &arguments[0]);
     let before = view.script.message_bytes();
-    let receivers = view.script.buffer_publish(topic, payload.clone());
+    let receivers = view.script.buffer_publish(topic, arguments[1].clone());
     view.effects_memory.add(view.script.message_bytes() - before)?;
     Ok(Reply::integer_from_count(receivers))
 }

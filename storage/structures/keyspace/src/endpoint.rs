@@ -58,6 +58,13 @@ impl CommandEngine {
         self.monitor.settings.get().events
     }
 
+    /// Those that it publishes on the channels of a private database, or on the shared ones.
+    #[doc(hidden)]
+    pub fn event_flags_for(&self, private_database: Option<u16>) -> EventFlags {
+        let settings = self.monitor.settings.get();
+        private_database.map_or(settings.events, |db| settings.private_events_in(db))
+    }
+
     /// What a database does at its quota.
     pub fn eviction_policy(&self, db: u16) -> EvictionPolicy {
         self.monitor.settings.get().policy(db)
@@ -76,8 +83,24 @@ impl CommandEngine {
         events: Option<EventFlags>,
         policy: Option<(u16, EvictionPolicy)>,
     ) -> Result<(), Error> {
+        self.change_settings_for(host, None, events, policy).await
+    }
+
+    /// As [`change_settings`](Self::change_settings); the events are those of `private_database` if there is one.
+    #[doc(hidden)]
+    pub async fn change_settings_for(
+        &self,
+        host: &Host,
+        private_database: Option<u16>,
+        events: Option<EventFlags>,
+        policy: Option<(u16, EvictionPolicy)>,
+    ) -> Result<(), Error> {
         let update = self.monitor.settings.update(host, |settings| {
-            settings.set_events(events.unwrap_or(settings.events));
+            match (events, private_database) {
+                (Some(events), Some(db)) => settings.set_private_events(db, events),
+                (Some(events), None) => settings.set_events(events),
+                (None, _) => {}
+            }
             if let Some((db, policy)) = policy {
                 settings.policies[usize::from(db)] = policy;
             }

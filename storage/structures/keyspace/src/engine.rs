@@ -164,8 +164,8 @@ impl CommandEngine {
     }
 
     /// Whether a plain `SET` may bypass the lanes, which derive the events.
-    pub(crate) fn may_bypass_lanes(&self) -> bool {
-        self.monitor.settings.is_known() && !self.monitor.settings.get().events.is_enabled()
+    pub(crate) fn may_bypass_lanes(&self, db: u16) -> bool {
+        self.monitor.settings.is_known() && !self.monitor.settings.get().events_in(db).is_enabled()
     }
 
     /// Executes commands atomically and returns their replies.
@@ -318,7 +318,8 @@ impl CommandEngine {
         for read in batch.iter().filter(|read| settings.policy(read.db).tracks_usage() && read.uses_keys()) {
             read.named_heads().for_each(|(db, place)| self.monitor.record_use(db, &place));
         }
-        let reports_misses = settings.events.selects(EventClass::KeyMiss);
+        let reports_misses = settings.may_have_events()
+            && batch.iter().any(|read| settings.events_in(read.db).selects(EventClass::KeyMiss));
         loop {
             let replies = match !reports_misses && batch.iter().all(ValidatedCommand::is_plain_get) {
                 true => self.execute_gets(batch, &meter.new_charge()).await,

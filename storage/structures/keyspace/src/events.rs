@@ -57,6 +57,12 @@ impl EventFlags {
         self.0 & (KEYSPACE_CHANNEL | KEYEVENT_CHANNEL) != 0
     }
 
+    /// Flags that select what either selects.
+    pub(crate) fn union(self, other: Self) -> Self {
+        let selecting = |flags: Self| if flags.is_enabled() { flags.0 } else { 0 };
+        Self(selecting(self) | selecting(other))
+    }
+
     pub(crate) fn selects(self, class: EventClass) -> bool {
         self.is_enabled() && self.0 & (1 << class as u16) != 0
     }

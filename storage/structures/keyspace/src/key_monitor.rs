@@ -1,6 +1,7 @@
 //! Receives what happens to keys at a node, and passes it to the subscribers, the expiry timers and the usage table, as far as
 //! the settings ask for that.
 
+use crate::channels::channel_topic;
 use crate::events::{EventClass, KeyEvent};
 use crate::expiry_timers::{ExpiryTimers, TIMER_BYTES_MAX};
 use crate::head::{decode_head_record, may_have_field_deadlines};
@@ -41,7 +42,11 @@ impl KeyMonitor {
 
     /// Publishes an event whose change has committed.
     pub(crate) fn publish(&self, event: KeyEvent) {
-        self.settings.get().events.for_each_message(event, &self.publisher);
+        let (settings, db) = (self.settings.get(), event.db);
+        settings.private_events_in(db).for_each_message(event.clone(), |channel, payload| {
+            self.publish_message(channel_topic(Some(db), false, &channel), payload);
+        });
+        settings.events.for_each_message(event, &self.publisher);
     }
 
     pub(crate) fn publish_message(&self, topic: Bytes, payload: Bytes) {
@@ -61,8 +66,9 @@ impl KeyMonitor {
 
     /// Updates the timers after a commit. The store expires whole keys by itself, unless that must cause an event.
     pub(crate) fn record_commit<'a>(&self, changes: impl Iterator<Item = (&'a StoreKey, Option<&'a Bytes>)>) {
-        let reports_expiry = self.settings.get().events.selects(EventClass::Expired);
+        let settings = self.settings.get();
         for ((db, place), value) in changes {
+            let reports_expiry = settings.events_in(*db).selects(EventClass::Expired);
             if !(reports_expiry || value.is_some_and(|value| may_have_field_deadlines(value)))
                 || !is_redis_head(place)
             {

@@ -1,6 +1,7 @@
 //! Commands that apply to keys of any type.
 
 use crate::arguments::{is_keyword, parse_integer};
+use crate::confinement::check_database;
 use crate::deadline;
 use crate::error::{CommandError, CommandResult, reject_command, syntax_error, unknown_subcommand_error};
 use crate::eviction_policy::EvictionOrder;
@@ -202,6 +203,10 @@ pub fn parse_db_index(argument: &[u8]) -> Result<u16, CommandError> {
     }
 }
 
+pub(crate) fn parse_allowed_database(view: &TxnView<'_>, argument: &[u8]) -> Result<u16, CommandError> {
+    check_database(&view.script.channels, parse_db_index(argument)?)
+}
+
 /// Copies a key unless the destination exists and may not be replaced; returns whether it copied.
 fn copy_key(
     view: &mut TxnView<'_>,
@@ -235,7 +240,7 @@ pub(crate) fn copy(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
         match () {
             () if is_keyword(option, "REPLACE") => replaces = true,
             () if is_keyword(option, "DB") => match options.next() {
-                Some(number) => db = parse_db_index(number)?,
+                Some(number) => db = parse_allowed_database(view, number)?,
                 None => return syntax_error(),
             },
             () => return syntax_error(),
@@ -245,7 +250,7 @@ pub(crate) fn copy(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
 }
 
 pub(crate) fn move_command(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let (key, db) = (&arguments[0], parse_db_index(&arguments[1])?);
+    let (key, db) = (&arguments[0], parse_allowed_database(view, &arguments[1])?);
     let has_moved = copy_key(view, key, (db, key), false)?;
     if has_moved {
         view.remove_key(key)?;

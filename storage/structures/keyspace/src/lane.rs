@@ -276,7 +276,7 @@ impl WriteLaneExecutor {
         let read_timeout = units.iter().map(|unit| unit.commands.read_timeout).max().unwrap_or(STALL_TIME);
         let settings = self.context.monitor.settings.get();
         let store =
-            self.context.store.with_read_timeout(read_timeout).with_expiry_grace(settings.expiry_grace_ms());
+            self.context.store.with_read_timeout(read_timeout).with_expiry_grace(settings.expiry_reports());
         let (context, schedule, only_group) = (&*self.context, self.schedule, self.only_group);
         let known = if known.read_count == 0 { ReadCache::new(&units[0].commands.meter) } else { known };
         let reader = store.with_key_reads(*key_reads);

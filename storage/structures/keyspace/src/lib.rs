@@ -26,6 +26,7 @@ mod channels;
 mod collections;
 mod command_events;
 mod command_table;
+mod confinement;
 mod consumer_groups;
 #[cfg(test)]
 mod cost_tests;

@@ -65,7 +65,7 @@ pub async fn execute_write_batch(
     };
     let write_one = |one| write(AtomicCommandBatch::new(vec![one], Vec::new()));
     match batch.as_slice() {
-        [one] if one.is_plain_set() && engine.may_bypass_lanes() => {
+        [one] if one.is_plain_set() && engine.may_bypass_lanes(one.db) => {
             vec![engine.set_string(one.db, &one.words[1], &one.words[2]).await]
         }
         [one] if needs_splitting(one) => {

@@ -141,7 +141,7 @@ impl ScriptCache {
         subcommand: &[u8],
         arguments: &[Bytes],
     ) -> BasicReply {
-        self.run_subcommand(engine, subcommand, arguments).await.into()
+        self.run_subcommand(engine, 0, subcommand, arguments).await.into()
     }
 }
 

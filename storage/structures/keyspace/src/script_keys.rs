@@ -4,10 +4,10 @@
 //! The commit does not depend on the listing: it may lack a key that another node creates meanwhile.
 
 use crate::arguments::is_keyword;
+use crate::confinement::allowed_databases;
 use crate::error::{CommandError, CommandResult, collect_all, syntax_error};
 use crate::key_layout::{ORDER_BITS, format_hash_prefix, is_redis_head, parse_hash_prefix};
 use crate::keys::type_name;
-use crate::limits::DATABASES;
 use crate::reply::Reply;
 use crate::scan::{ScanRequest, check_pattern};
 use crate::script_context::{FetchedKeyListing, MissingScriptInput};
@@ -83,7 +83,7 @@ pub(crate) fn flushdb(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandRes
 
 pub(crate) fn flushall(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let selected = view.db;
-    let done = collect_all((0..DATABASES).map(|db| {
+    let done = collect_all(allowed_databases(&view.script.channels).map(|db| {
         view.db = db;
         flushdb(view, arguments)
     }));

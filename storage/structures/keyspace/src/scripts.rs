@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 /// The error for an unknown SHA-1.
 pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
-/// The prefix of a script's key in database 0, followed by its SHA-1.
+/// The prefix of a script's key in database 0 or in a token's only database, followed by its SHA-1.
 const PREFIX: &str = "lua/";
 
 const LEASE: Duration = Duration::from_millis(200);
@@ -46,42 +46,54 @@ const HELP: [&str; 5] = [
 #[derive(Debug, Default)]
 pub struct ScriptCache(OnceLock<ScriptCopies>);
 
-/// By SHA-1, each with its lease's expiry.
-type ScriptCopies = BoundedCache<String, (Bytes, Instant)>;
+/// By database and SHA-1, each with its lease's expiry.
+type ScriptCopies = BoundedCache<(u16, String), (Bytes, Instant)>;
 
 impl ScriptCache {
     /// Turns `EVALSHA` into `EVAL`, and stores the script of an `EVAL`. False where no script has the SHA-1.
     pub async fn resolve_script(&self, engine: &CommandEngine, command: &mut [Bytes]) -> Result<bool, Error> {
+        self.resolve_script_in(engine, 0, command).await
+    }
+
+    /// As [`resolve_script`](Self::resolve_script), with the scripts that `db` stores.
+    #[doc(hidden)]
+    pub async fn resolve_script_in(
+        &self,
+        engine: &CommandEngine,
+        db: u16,
+        command: &mut [Bytes],
+    ) -> Result<bool, Error> {
         let [name, script, _, ..] = command else { return Ok(true) };
         if is_keyword(name, "eval") || is_keyword(name, "eval_ro") {
             let sha = sha1_hex(script);
-            if self.fetch_unless_leased(engine, &sha, Some(script)).await?.is_none() {
-                self.store_script(engine, script).await?;
+            if self.fetch_unless_leased(engine, (db, sha), Some(script)).await?.is_none() {
+                self.store_script(engine, db, script).await?;
             }
         } else if is_evalsha(name) {
-            let Some(found) = self.get_or_fetch_script(engine, script).await? else { return Ok(false) };
+            let Some(found) = self.get_or_fetch_script(engine, db, script).await? else { return Ok(false) };
             *name = Bytes::from_static(if is_keyword(name, "evalsha") { b"eval" } else { b"eval_ro" });
             *script = found;
         }
         Ok(true)
     }
 
-    /// Executes a subcommand of `SCRIPT`.
+    /// Executes a subcommand of `SCRIPT` on the scripts that `db` stores.
     #[doc(hidden)]
     pub async fn run_subcommand(
         &self,
         engine: &CommandEngine,
+        db: u16,
         subcommand: &[u8],
         arguments: &[Bytes],
     ) -> Reply {
         let name = String::from_utf8_lossy(&subcommand[..subcommand.len().min(128)]);
         let refusal = |why: String| Ok(Reply::Error(why.into()));
         let reply = match (name.to_lowercase().as_str(), arguments) {
-            ("load", [script]) => self.load_script(engine, script).await,
-            ("exists", [_, ..]) => self.script_exists(engine, arguments).await,
-            ("flush", []) => script_flush(engine).await,
+            ("load", [script]) => self.load_script(engine, db, script).await,
+            ("exists", [_, ..]) => self.script_exists(engine, db, arguments).await,
+            ("flush", []) => script_flush(engine, db).await,
             ("flush", [mode]) if is_keyword(mode, "SYNC") || is_keyword(mode, "ASYNC") => {
-                script_flush(engine).await
+                script_flush(engine, db).await
             }
             ("flush", _) => refusal("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into()),
             ("kill", []) => refusal("NOTBUSY No scripts in execution right now.".into()),
@@ -96,9 +108,9 @@ impl ScriptCache {
         reply.unwrap_or_else(|error| cluster_error_reply(&error))
     }
 
-    async fn load_script(&self, engine: &CommandEngine, script: &Bytes) -> Result<Reply, Error> {
+    async fn load_script(&self, engine: &CommandEngine, db: u16, script: &Bytes) -> Result<Reply, Error> {
         let compile = ValidatedCommand {
-            db: 0,
+            db,
             spec: &COMPILE,
             channels: Default::default(),
             layout: Default::default(),
@@ -107,63 +119,68 @@ impl ScriptCache {
         match engine.execute_atomically(vec![compile], Vec::new()).await.and_then(|mut replies| replies.pop())
         {
             Some(error @ Reply::Error(_)) => Ok(error),
-            _ => self.store_script(engine, script).await.map(Reply::bulk_from_text),
+            _ => self.store_script(engine, db, script).await.map(Reply::bulk_from_text),
         }
     }
 
-    async fn script_exists(&self, engine: &CommandEngine, shas: &[Bytes]) -> Result<Reply, Error> {
+    async fn script_exists(&self, engine: &CommandEngine, db: u16, shas: &[Bytes]) -> Result<Reply, Error> {
         let mut replies = Vec::new();
         for sha in shas {
-            replies.push(Reply::Integer(self.get_or_fetch_script(engine, sha).await?.is_some().into()));
+            replies.push(Reply::Integer(self.get_or_fetch_script(engine, db, sha).await?.is_some().into()));
         }
         Ok(Reply::Array(replies))
     }
 
     /// Stores a script unless the cluster has it, and returns its SHA-1.
-    async fn store_script(&self, engine: &CommandEngine, script: &[u8]) -> Result<String, Error> {
+    async fn store_script(&self, engine: &CommandEngine, db: u16, script: &[u8]) -> Result<String, Error> {
         let sha = sha1_hex(script);
         let (keys, key, lease_end) =
-            (engine.database_client(0), format!("{PREFIX}{sha}"), Instant::now() + LEASE);
+            (engine.database_client(db), format!("{PREFIX}{sha}"), Instant::now() + LEASE);
         if keys.get(&key).await?.is_none() {
             engine
-                .write_evicting(0, StoredSize::of_record(key.as_bytes(), script), || keys.put(&key, script))
+                .write_evicting(db, StoredSize::of_record(key.as_bytes(), script), || keys.put(&key, script))
                 .await?;
         }
-        self.cache_script_copy(engine, sha.clone(), script, lease_end);
+        self.cache_script_copy(engine, (db, sha.clone()), script, lease_end);
         Ok(sha)
     }
 
-    async fn get_or_fetch_script(&self, engine: &CommandEngine, sha: &[u8]) -> Result<Option<Bytes>, Error> {
+    async fn get_or_fetch_script(
+        &self,
+        engine: &CommandEngine,
+        db: u16,
+        sha: &[u8],
+    ) -> Result<Option<Bytes>, Error> {
         if sha.len() != 40 || !sha.iter().all(u8::is_ascii_hexdigit) {
             return Ok(None);
         }
-        self.fetch_unless_leased(engine, &String::from_utf8_lossy(sha).to_lowercase(), None).await
+        self.fetch_unless_leased(engine, (db, String::from_utf8_lossy(sha).to_lowercase()), None).await
     }
 
     /// A script, unless the cluster lacks it. `supplied` is its source if the client has sent that.
     async fn fetch_unless_leased(
         &self,
         engine: &CommandEngine,
-        sha: &str,
+        id: (u16, String),
         supplied: Option<&Bytes>,
     ) -> Result<Option<Bytes>, Error> {
-        let (now, copy) = (Instant::now(), self.copies(engine).get_cloned(sha));
+        let (now, copy) = (Instant::now(), self.copies(engine).get_cloned(&id));
         let copy = match copy {
             Some((script, lease_end)) if now < lease_end => return Ok(Some(script)),
             copy => copy.map(|(script, _)| script).or_else(|| supplied.cloned()),
         };
-        let read = engine.database_client(0).get(format!("{PREFIX}{sha}"));
+        let read = engine.database_client(id.0).get(format!("{PREFIX}{}", id.1));
         let found = if copy.is_some() { within(STALL_TIME, read).await } else { read.await };
         let (script, lease_end) = match (found, copy) {
             (Ok(Some(found)), _) => (found.bytes, now + LEASE),
             (Ok(None), _) => {
-                self.copies(engine).remove(&sha.to_owned());
+                self.copies(engine).remove(&id);
                 return Ok(None);
             }
             (Err(Error::Unavailable { .. }), Some(copy)) => (copy, Instant::now() + OUTAGE_LEASE),
             (Err(error), _) => return Err(error),
         };
-        Ok(Some(self.cache_script_copy(engine, sha.to_owned(), &script, lease_end)))
+        Ok(Some(self.cache_script_copy(engine, id, &script, lease_end)))
     }
 
     fn copies(&self, engine: &CommandEngine) -> &ScriptCopies {
@@ -176,14 +193,14 @@ impl ScriptCache {
     fn cache_script_copy(
         &self,
         engine: &CommandEngine,
-        sha: String,
+        id: (u16, String),
         script: &[u8],
         lease_end: Instant,
     ) -> Bytes {
         // The latest script stays however large it is.
         let bytes = script.len().min(engine.memory.cache_bytes(COPIED_BYTES_MAX));
         let mut stored = Bytes::new();
-        self.copies(engine).update(sha, |cached| {
+        self.copies(engine).update(id, |cached| {
             let (copy, end) = cached.cloned().unwrap_or_else(|| (Bytes::copy_from_slice(script), lease_end));
             stored.clone_from(&copy);
             Some(((copy, lease_end.max(end)), bytes))
@@ -197,8 +214,8 @@ pub fn is_evalsha(name: &[u8]) -> bool {
     is_keyword(name, "evalsha") || is_keyword(name, "evalsha_ro")
 }
 
-async fn script_flush(engine: &CommandEngine) -> Result<Reply, Error> {
-    let keys = engine.database_client(0);
+async fn script_flush(engine: &CommandEngine, db: u16) -> Result<Reply, Error> {
+    let keys = engine.database_client(db);
     let mut scan = keys.scan(Range::prefix(PREFIX));
     while let Some(page) = scan.next_page().await? {
         if !page.records.is_empty() {

@@ -42,15 +42,15 @@ const PEER_ROUNDS_BEFORE_WARNING: u64 = 10;
 
 const UNKNOWN: &str = "neither the group of the Redis settings nor another node has told this node the settings; `flotilla doctor` shows what is down";
 
-/// While `expired` events are on, the store keeps a head this long after its deadline, in ms. It would remove it without an event.
-const EXPIRY_GRACE_MS: u64 = 3_600_000;
-
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct KeyspaceSettings {
     pub(crate) events: EventFlags,
     pub(crate) policies: [EvictionPolicy; DATABASES as usize],
     /// Whether heads from before `expired` events were turned on may still lack their grace period.
     pub(crate) needs_backfill: bool,
+    /// As `events` and `needs_backfill`, for the private channels of each database.
+    pub(crate) private_events: [EventFlags; DATABASES as usize],
+    pub(crate) private_backfills: [bool; DATABASES as usize],
 }
 
 #[derive(Default, Deserialize, Serialize)]
@@ -59,6 +59,9 @@ struct SettingsRecord {
     events: String,
     policies: BTreeMap<usize, String>,
     needs_backfill: bool,
+    /// The flags, and whether they need a backfill. Only a token of [`FormatLevel::TOKEN_SCOPES`] sets them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    private_events: BTreeMap<usize, (String, bool)>,
 }
 
 /// The settings as a node knows them.
@@ -95,8 +98,29 @@ impl KeyspaceSettings {
         self.policies.get(usize::from(db)).copied().unwrap_or_default()
     }
 
-    pub(crate) fn expiry_grace_ms(&self) -> u64 {
-        if self.events.selects(EventClass::Expired) { EXPIRY_GRACE_MS } else { 0 }
+    pub(crate) fn private_events_in(&self, db: u16) -> EventFlags {
+        self.private_events.get(usize::from(db)).copied().unwrap_or_default()
+    }
+
+    /// The events of a database that go to the shared channels or to its own.
+    pub(crate) fn events_in(&self, db: u16) -> EventFlags {
+        self.events.union(self.private_events_in(db))
+    }
+
+    pub(crate) fn may_have_events(&self) -> bool {
+        self.events.is_enabled() || self.private_events != [EventFlags::default(); DATABASES as usize]
+    }
+
+    /// Whether each database has `expired` events.
+    pub(crate) fn expiry_reports(&self) -> [bool; DATABASES as usize] {
+        self.private_events.map(|own| self.events.union(own).selects(EventClass::Expired))
+    }
+
+    pub(crate) fn set_private_events(&mut self, db: u16, events: EventFlags) {
+        let db = usize::from(db);
+        let had_grace = self.private_events[db].selects(EventClass::Expired) && !self.private_backfills[db];
+        self.private_events[db] = events;
+        self.private_backfills[db] = events.selects(EventClass::Expired) && !had_grace;
     }
 
     pub(crate) fn set_events(&mut self, events: EventFlags) {
@@ -106,10 +130,15 @@ impl KeyspaceSettings {
 
     fn encode(&self) -> String {
         let policies = self.policies.iter().enumerate().filter(|(_, policy)| policy.evicts());
+        let private =
+            self.private_events.iter().enumerate().filter(|(_, own)| **own != EventFlags::default());
         let record = SettingsRecord {
             events: self.events.to_string(),
             policies: policies.map(|(db, policy)| (db, policy.name().to_owned())).collect_map(),
             needs_backfill: self.needs_backfill,
+            private_events: private
+                .map(|(db, own)| (db, (own.to_string(), self.private_backfills[db])))
+                .collect_map(),
         };
         serde_json::to_string(&record).expect("strings and numbers encode")
     }
@@ -120,11 +149,16 @@ impl KeyspaceSettings {
             tracing::warn!(%error, "the stored Redis settings are unreadable; set them again with CONFIG SET");
             SettingsRecord::default()
         });
+        let private = |db: usize| EventFlags::parse(record.private_events.get(&db)?.0.as_bytes());
         let policy = |db: usize| EvictionPolicy::parse(record.policies.get(&db)?.as_bytes());
         Self {
             events: EventFlags::parse(record.events.as_bytes()).unwrap_or_default(),
             policies: std::array::from_fn(|db| policy(db).unwrap_or_default()),
             needs_backfill: record.needs_backfill,
+            private_events: std::array::from_fn(|db| private(db).unwrap_or_default()),
+            private_backfills: std::array::from_fn(|db| {
+                record.private_events.get(&db).is_some_and(|own| own.1)
+            }),
         }
     }
 }
@@ -333,6 +367,18 @@ fn check_format_level(host: &Host) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// One database's events change nothing for another, and their layout is stable.
+    #[test]
+    fn private_events_concern_one_database() {
+        let mut settings = KeyspaceSettings::default();
+        settings.set_private_events(1, EventFlags::parse(b"Ex").unwrap());
+        assert_eq!(settings.expiry_reports()[..3], [false, true, false]);
+        assert!(!settings.events_in(2).is_enabled());
+        let text = r#"{"events":"","policies":{},"needs_backfill":false,"private_events":{"1":["xE",true]}}"#;
+        assert_eq!(settings.encode(), text);
+        assert_eq!(KeyspaceSettings::decode(text.as_bytes()), settings);
+    }
 
     /// The layout is stable, and what is unreadable evicts nothing.
     #[test]

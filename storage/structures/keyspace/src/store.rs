@@ -4,6 +4,7 @@ use crate::budget::{MemoryCharge, MemoryMeter};
 use crate::error_prefix::ErrorPrefix;
 use crate::footprint::group_of_key;
 use crate::key_monitor::KeyMonitor;
+use crate::limits::DATABASES;
 use crate::read_cache::{ReadCache, ReadRequest, ReadResult, StoreKey, cached_bytes};
 use crate::reply::Reply;
 use crate::view::PendingWrite;
@@ -20,6 +21,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
+
+/// While `expired` events are on, the store keeps a head this long after its deadline, in ms. It would remove it without an event.
+const EXPIRY_GRACE_MS: u64 = 3_600_000;
 
 /// The longest TTL given to the store, in ms; the [sweep](crate::run_sweep) removes keys that expire later.
 const TTL_MS_MAX: u64 = 300 * 24 * 3_600 * 1_000;
@@ -42,8 +46,8 @@ pub(crate) struct RedisStore {
     databases: Arc<[(String, Client)]>,
     /// How long one round of reads may take, if less than the client allows.
     read_timeout: Option<Duration>,
-    /// How long the store keeps a head after its deadline.
-    expiry_grace_ms: u64,
+    /// Whether the heads of each database get [`EXPIRY_GRACE_MS`].
+    has_expiry_grace: [bool; DATABASES as usize],
     key_reads: KeyReadMode,
 }
 
@@ -67,7 +71,12 @@ impl RedisStore {
         };
         let database = |db| (space(db), host.space().space(space(db)));
         let databases = (0..databases).map(database).collect();
-        Self { databases, read_timeout: None, expiry_grace_ms: 0, key_reads: KeyReadMode::Separate }
+        Self {
+            databases,
+            read_timeout: None,
+            has_expiry_grace: Default::default(),
+            key_reads: KeyReadMode::Separate,
+        }
     }
 
     /// The same store, whose reads fail as unavailable after `limit`.
@@ -75,8 +84,8 @@ impl RedisStore {
         Self { read_timeout: Some(limit), ..self.clone() }
     }
 
-    pub(crate) fn with_expiry_grace(self, expiry_grace_ms: u64) -> Self {
-        Self { expiry_grace_ms, ..self }
+    pub(crate) fn with_expiry_grace(self, has_expiry_grace: [bool; DATABASES as usize]) -> Self {
+        Self { has_expiry_grace, ..self }
     }
 
     pub(crate) fn with_key_reads(&self, key_reads: KeyReadMode) -> Self {
@@ -372,12 +381,13 @@ impl RedisStore {
         time: ClusterTime,
     ) -> Transaction {
         let transaction = self.switch_database(transaction, db, at.0);
+        let grace_ms =
+            if self.has_expiry_grace.get(usize::from(at.0)) == Some(&true) { EXPIRY_GRACE_MS } else { 0 };
         match (&change.value, change.expires_at_ms) {
             (None, _) => transaction.delete(&at.1),
             (Some(value), 0) => transaction.put(&at.1, value),
             // The store's TTL starts at the commit, so it removes the key no sooner than the head's expiry.
-            (Some(value), until) => match until.saturating_sub(time.earliest_ms()) + 1 + self.expiry_grace_ms
-            {
+            (Some(value), until) => match until.saturating_sub(time.earliest_ms()) + 1 + grace_ms {
                 left @ ..=TTL_MS_MAX => transaction.put_for(&at.1, value, Duration::from_millis(left)),
                 _ => transaction.put(&at.1, value),
             },

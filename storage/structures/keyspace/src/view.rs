@@ -29,6 +29,7 @@ pub(crate) use empty_ranges::ScanDirection;
 pub(crate) use event_log::KeyChange;
 
 use crate::budget::MemoryCharge;
+use crate::confinement::check_database;
 use crate::error::{CommandError, CommandResult, reject_command};
 use crate::events::{EventClass, KeyEvent};
 use crate::footprint::Footprint;
@@ -465,6 +466,7 @@ impl<'a> TxnView<'a> {
 
     /// The store key of a key's head: its [legacy head](crate::key_layout) as long as the store has that.
     pub(crate) fn locate_head(&mut self, key: &[u8]) -> Result<StoreKey, CommandError> {
+        check_database(&self.script.channels, self.db)?;
         if let Some(place) = self.layout.legacy_head_key(key) {
             let at = (self.db, place);
             self.note_used_head(&at);

@@ -34,6 +34,12 @@ pub struct WatchedKeys {
 }
 
 impl WatchedKeys {
+    /// Whether `WATCH` has set a condition for `EXEC`.
+    #[doc(hidden)]
+    pub fn is_watching(&self) -> bool {
+        self.is_incomplete || !self.keys.is_empty()
+    }
+
     /// Executes `WATCH`.
     #[doc(hidden)]
     pub async fn execute_watch(&mut self, engine: &CommandEngine, db: u16, keys: &[Bytes]) -> Reply {

@@ -55,7 +55,7 @@ impl CommandEngine {
     pub fn shared_batch_key(&self, commands: &[ValidatedCommand]) -> Option<SharedBatchKey> {
         if let [set] = commands
             && set.is_plain_set()
-            && self.may_bypass_lanes()
+            && self.may_bypass_lanes(set.db)
         {
             return Some(SharedBatchKey { db: set.db, group: None, kind: SharedBatchKind::Put });
         }
@@ -97,7 +97,7 @@ impl CommandEngine {
 
     async fn try_shared_gets(&self, gets: &[ValidatedCommand]) -> Option<Vec<Option<Reply>>> {
         let settings = self.monitor.settings.get();
-        if settings.events.selects(EventClass::KeyMiss) {
+        if settings.events_in(gets[0].db).selects(EventClass::KeyMiss) {
             return None;
         }
         if settings.policy(gets[0].db).tracks_usage() {

@@ -1,10 +1,12 @@
-//! The stored function libraries. Their records are in database 0, in one shard, and sort after all Redis keys.
+//! The stored function libraries. Their records are in database 0 or in a token's only database, in one shard, and
+//! sort after all Redis keys.
 //!
 //! ```text
 //!   library/{functions}         {"libraries":{"NAME":[{"name":"f","description":null,"flags":[]}]}}
 //!   library/{functions}/NAME    the library's source
 //! ```
 
+use crate::confinement::allowed_databases;
 use crate::error::{CommandError, ErrorCause, reject_command};
 use crate::limits::check_length;
 use crate::read_cache::StoreKey;
@@ -30,7 +32,7 @@ pub(super) struct FunctionCatalog {
 impl FunctionCatalog {
     /// Decoding counts as script time, because a transaction can repeat it 100,000 times.
     pub(super) fn read(view: &mut TxnView<'_>) -> Result<Self, CommandError> {
-        let Some(record) = view.read_record(&(0, CATALOG_KEY.to_vec()))? else { return Ok(Self::default()) };
+        let Some(record) = view.read_record(&catalog_key(view))? else { return Ok(Self::default()) };
         if view.script_time_left.is_zero() {
             return Err(CommandError::LimitExceeded(ErrorCause::ScriptTooSlow.text().into()));
         }
@@ -43,7 +45,7 @@ impl FunctionCatalog {
     pub(super) fn save(&self, view: &mut TxnView<'_>) -> Result<(), CommandError> {
         let record = serde_json::to_vec(self).expect("the catalog's keys are strings");
         check_length("the list of functions", record.len(), CATALOG_BYTES_MAX)?;
-        view.write_record((0, CATALOG_KEY.to_vec()), (!self.libraries.is_empty()).then(|| record.into()));
+        view.write_record(catalog_key(view), (!self.libraries.is_empty()).then(|| record.into()));
         Ok(())
     }
 
@@ -76,7 +78,7 @@ impl FunctionCatalog {
         if self.functions().count() + functions.len() > FunctionMetadata::COUNT_MAX {
             return Err(CommandError::LimitExceeded(FunctionMetadata::too_many_error().into()));
         }
-        view.write_record(source_key(&name), Some(source));
+        view.write_record(source_key(view, &name), Some(source));
         self.libraries.insert(name, functions);
         Ok(())
     }
@@ -85,14 +87,14 @@ impl FunctionCatalog {
     pub(super) fn remove_library(&mut self, view: &mut TxnView<'_>, name: &str) -> bool {
         let existed = self.libraries.remove(name).is_some();
         if existed {
-            view.write_record(source_key(name), None);
+            view.write_record(source_key(view, name), None);
         }
         existed
     }
 }
 
 pub(super) fn read_source(view: &mut TxnView<'_>, library: &str) -> Result<Bytes, CommandError> {
-    match view.read_record(&source_key(library))? {
+    match view.read_record(&source_key(view, library))? {
         Some(source) => Ok(source),
         None => reject_command(format!(
             "ERR the code of library '{library}' is missing; wait if a restore is running, or load it again"
@@ -100,6 +102,10 @@ pub(super) fn read_source(view: &mut TxnView<'_>, library: &str) -> Result<Bytes
     }
 }
 
-fn source_key(library: &str) -> StoreKey {
-    (0, [CATALOG_KEY, b"/", library.as_bytes()].concat())
+fn catalog_key(view: &TxnView<'_>) -> StoreKey {
+    (allowed_databases(&view.script.channels).start, CATALOG_KEY.to_vec())
+}
+
+fn source_key(view: &TxnView<'_>, library: &str) -> StoreKey {
+    (allowed_databases(&view.script.channels).start, [CATALOG_KEY, b"/", library.as_bytes()].concat())
 }

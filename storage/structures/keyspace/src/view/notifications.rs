@@ -20,7 +20,7 @@ impl TxnView<'_> {
         db: u16,
         key: &[u8],
     ) -> Result<(), CommandError> {
-        if self.settings.events.selects(class) {
+        if self.settings.events_in(db).selects(class) {
             self.effects_memory.add(key.len() + EVENT_OVERHEAD_BYTES)?;
             let event = KeyEvent { class, name, db, key: Bytes::copy_from_slice(key) };
             self.event_log.events.push((self.undo.len(), event));
@@ -48,7 +48,7 @@ impl TxnView<'_> {
 
     /// Reads a head that is about to be overwritten, if an event depends on whether it exists or has expired.
     pub(super) fn read_head_for_events(&mut self, at: &StoreKey) -> Result<(), CommandError> {
-        let events = self.settings.events;
+        let events = self.settings.events_in(at.0);
         if !events.selects(EventClass::Expired) && !events.selects(EventClass::NewKey) {
             return Ok(());
         }
@@ -59,7 +59,7 @@ impl TxnView<'_> {
     }
 
     pub(super) fn note_head_write(&mut self, at: &StoreKey) {
-        if self.settings.events.is_enabled() {
+        if self.settings.may_have_events() {
             let before = self.known_value(at);
             self.event_log.written_heads.push((at.clone(), before));
         }
