@@ -5,6 +5,7 @@ mod redis_events;
 mod redis_eviction;
 mod redis_faults;
 mod redis_histories;
+mod redis_isolation;
 mod redis_large_data;
 mod redis_limits;
 mod redis_outages;
