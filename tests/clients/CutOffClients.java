@@ -1,6 +1,6 @@
 // Java's Kafka clients with their default settings, for cut_off.py. Each prints its name after every acknowledged step.
 //
-// java -cp 'JARS/*' CutOffClients.java BOOTSTRAP TOPIC
+// java -cp 'JARS/*' [-Dlogin.SETTING=VALUE...] CutOffClients.java BOOTSTRAP TOPIC
 
 import java.time.Duration;
 import java.util.HashMap;
@@ -29,7 +29,7 @@ public class CutOffClients {
             return true;
         });
 
-        Map<String, Object> settings = new HashMap<>(Map.of("bootstrap.servers", bootstrap, "group.id", "java"));
+        Map<String, Object> settings = withLogin(Map.of("bootstrap.servers", bootstrap, "group.id", "java"));
         var consumer = new KafkaConsumer<>(settings, new StringDeserializer(), new StringDeserializer());
         consumer.subscribe(List.of(topic));
         repeat("consumer", () -> {
@@ -40,7 +40,15 @@ public class CutOffClients {
     }
 
     static KafkaProducer<String, String> producer(Map<String, Object> settings) {
-        return new KafkaProducer<>(new HashMap<>(settings), new StringSerializer(), new StringSerializer());
+        return new KafkaProducer<>(withLogin(settings), new StringSerializer(), new StringSerializer());
+    }
+
+    static Map<String, Object> withLogin(Map<String, Object> settings) {
+        var config = new HashMap<>(settings);
+        for (var name : System.getProperties().stringPropertyNames()) {
+            if (name.startsWith("login.")) config.put(name.substring("login.".length()), System.getProperty(name));
+        }
+        return config;
     }
 
     // An exception ends the client: Kafka's clients must get through the fault by their own retries.

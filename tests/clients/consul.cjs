@@ -4,7 +4,9 @@
 const assert = require("node:assert/strict");
 const Consul = require("consul");
 
-const consul = new Consul({ host: "127.0.0.1", port: Number(process.argv[2]) });
+const { FLOTILLA_CA_FILE, FLOTILLA_TOKEN } = process.env;
+const login = FLOTILLA_CA_FILE ? { secure: true, defaults: { token: FLOTILLA_TOKEN } } : {};
+const consul = new Consul({ host: "127.0.0.1", port: Number(process.argv[2]), ...login });
 
 /**
  * Returns the first watch result that matches the predicate.

@@ -6,11 +6,13 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
+import consul.std
 import pytest
 import requests
+from harness import security
 from left_out import leave_out, repeat_timed
 
-PORT = 8500
+PORT = 8501
 VERSION = "1.21.0"
 
 
@@ -23,7 +25,7 @@ class Instance(NamedTuple):
 
 
 def send_request(method: str, path: str, **more: Any) -> requests.Response:
-    answer = requests.request(method, f"http://127.0.0.1:{PORT}/v1/{path}", timeout=30, **more)
+    answer = requests.request(method, f"{security.scheme()}://127.0.0.1:{PORT}/v1/{path}", headers=security.bearer(), timeout=30, **more)
     answer.raise_for_status()
     return answer
 
@@ -40,6 +42,19 @@ def clear() -> None:
     for node in send_request("GET", "catalog/nodes").json():
         if node["Node"] != "flotilla":
             send_request("PUT", "catalog/deregister", json={"Node": node["Node"]})
+
+
+@pytest.fixture(autouse=True)
+def send_token_everywhere(monkeypatch: pytest.MonkeyPatch) -> None:
+    """py-consul omits its token from transactions, status and some other calls, so its session gets the header."""
+    connect = consul.std.Consul.http_connect
+
+    def connect_with_token(*arguments: Any) -> Any:
+        http = connect(*arguments)
+        http.session.headers["X-Consul-Token"] = security.token()
+        return http
+
+    monkeypatch.setattr(consul.std.Consul, "http_connect", connect_with_token)
 
 
 @pytest.fixture

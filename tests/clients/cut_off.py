@@ -28,7 +28,7 @@ import confluent_kafka
 import consul
 import redis
 import requests
-from harness import TIMEOUT_S, RelayedCluster, installed, wait_for
+from harness import TIMEOUT_S, RelayedCluster, S3Key, installed, security, wait_for
 from websockets.sync.client import connect
 
 NODES = {1: "127.0.0.11", 2: "127.0.0.12", 3: "127.0.0.13"}
@@ -58,6 +58,8 @@ def haproxy_command(folder: Path) -> list:
     """`balance first` puts every client on the victim."""
     config = "defaults\n mode tcp\n timeout connect 1s\n timeout client 15m\n timeout server 15m\n balance first\n"
     config += f" option httpchk GET /readyz\n default-server check port {HTTP} inter 500ms fall 2\n"
+    if security.authority():
+        config += f" default-server check-ssl ca-file {security.authority()}\n"
     for port in (HTTP, PORTS["consul"], PORTS["syslog"]):
         config += f"listen port{port}\n bind {BALANCER}:{port}\n"
         config += "".join(f" server n{node} {address}:{port}\n" for node, address in NODES.items())
@@ -66,22 +68,23 @@ def haproxy_command(folder: Path) -> list:
 
 
 def rsyslog_command(folder: Path) -> list:
+    tls = f'tls="on" tls.caCert="{security.authority()}" tls.authMode="name" tls.permittedPeer="{NAME}"' if security.authority() else ""
     (folder / "rsyslog.conf").write_text(f"""global(workDirectory="{folder}")
-        module(load="imuxsock" SysSock.Use="off") module(load="omrelp") input(type="imuxsock" socket="{folder}/log.sock")
+        module(load="imuxsock" SysSock.Use="off") module(load="omrelp" tls.tlslib="openssl") input(type="imuxsock" socket="{folder}/log.sock")
         action(type="omrelp" target="{BALANCER}" port="{PORTS['syslog']}" windowSize="4096" action.resumeRetryCount="-1"
-            action.resumeInterval="1" queue.type="LinkedList")""")
+            action.resumeInterval="1" queue.type="LinkedList" {tls})""")
     return [installed("rsyslogd"), "-n", "-f", folder / "rsyslog.conf", "-i", folder / "rsyslog.pid"]
 
 
 def call(method: str, address: str, path: str, **options) -> requests.Response:
-    response = requests.request(method, f"http://{address}:{HTTP}{path}", timeout=TIMEOUT_S, **options)
+    response = requests.request(method, f"{security.scheme()}://{address}:{HTTP}{path}", headers=security.bearer(), timeout=TIMEOUT_S, **options)
     response.raise_for_status()
     return response
 
 
 def changes() -> Iterator[object]:
     """Gives the clients that wait something to wait for, through a healthy node."""
-    store, keys = redis.Redis(HEALTHY, PORTS["redis"]), consul.Consul(HEALTHY, PORTS["consul"])
+    store, keys = redis.Redis(HEALTHY, PORTS["redis"], **security.redis_py()), consul.Consul(HEALTHY, PORTS["consul"], security.token(), security.scheme())
     for number in itertools.count():
         call("PUT", HEALTHY, "/v1/kv/watched", data=str(number))
         keys.kv.put("watched", str(number))
@@ -89,7 +92,7 @@ def changes() -> Iterator[object]:
 
 
 def librdkafka_producer() -> Iterator[object]:
-    producer, errors = confluent_kafka.Producer({"bootstrap.servers": BROKERS, "log_level": 0}), []
+    producer, errors = confluent_kafka.Producer({"bootstrap.servers": BROKERS, "log_level": 0, **security.librdkafka()}), []
     while True:
         producer.produce("orders", b"librdkafka", on_delivery=lambda error, _: errors.append(error))
         producer.flush()
@@ -97,7 +100,7 @@ def librdkafka_producer() -> Iterator[object]:
 
 
 def librdkafka_consumer() -> Iterator[object]:
-    consumer = confluent_kafka.Consumer({"bootstrap.servers": BROKERS, "group.id": "librdkafka", "log_level": 0})
+    consumer = confluent_kafka.Consumer({"bootstrap.servers": BROKERS, "group.id": "librdkafka", "log_level": 0, **security.librdkafka()})
     consumer.subscribe(["orders"])
     while True:
         if any(not record.error() for record in consumer.consume(1_000, 0.1)):
@@ -105,20 +108,20 @@ def librdkafka_consumer() -> Iterator[object]:
 
 
 def redis_writer() -> Iterator[object]:
-    store = redis.Redis(NAME, PORTS["redis"])
+    store = redis.Redis(NAME, PORTS["redis"], **security.redis_py())
     while True:
         yield store.incr("counter")
 
 
 def redis_blocking_pop() -> Iterator[object]:
-    store = redis.Redis(NAME, PORTS["redis"])
+    store = redis.Redis(NAME, PORTS["redis"], **security.redis_py())
     while True:
         yield store.blpop(["jobs"], 0)
 
 
-def s3_objects() -> Iterator[object]:
-    keys = {"aws_access_key_id": "any", "aws_secret_access_key": "any", "region_name": "us-east-1"}
-    s3 = boto3.Session(**keys).client("s3", endpoint_url=f"http://{NAME}:{PORTS['s3']}")
+def s3_objects(key: S3Key) -> Iterator[object]:
+    keys = {"aws_access_key_id": key.id, "aws_secret_access_key": key.secret, "region_name": "us-east-1"}
+    s3 = boto3.Session(**keys).client("s3", endpoint_url=f"{security.scheme()}://{NAME}:{PORTS['s3']}", verify=security.authority())
     with suppress(s3.exceptions.BucketAlreadyOwnedByYou):
         s3.create_bucket(Bucket="photos")
     while True:
@@ -127,13 +130,13 @@ def s3_objects() -> Iterator[object]:
 
 
 def consul_writer() -> Iterator[object]:
-    client = consul.Consul(BALANCER, PORTS["consul"])
+    client = consul.Consul(BALANCER, PORTS["consul"], security.token(), security.scheme())
     while True:
         yield client.kv.put("written", "value")
 
 
 def consul_blocking_query(consistency: str) -> Iterator[object]:
-    client, index = consul.Consul(BALANCER, PORTS["consul"], consistency=consistency), None
+    client, index = consul.Consul(BALANCER, PORTS["consul"], security.token(), security.scheme(), consistency=consistency), None
     while True:
         seen, (index, _) = index, client.kv.get("watched", index=index)
         yield from [index] if seen not in (None, index) else []
@@ -149,7 +152,7 @@ def dns_at_the_cut_off_node() -> Iterator[object]:
 
 
 def pubsub_websocket() -> Iterator[object]:
-    with connect(f"ws://{BALANCER}:{HTTP}/v1/pubsub/socket", proxy=None) as link:
+    with connect(f"{security.scheme('ws')}://{BALANCER}:{HTTP}/v1/pubsub/socket", additional_headers=security.bearer(), proxy=None) as link:
         link.send(json.dumps({"sub": "echo"}))
         while True:
             link.send(json.dumps({"pub": "echo", "data": "news"}))
@@ -159,7 +162,8 @@ def pubsub_websocket() -> Iterator[object]:
 
 
 def pubsub_lines() -> Iterator[object]:
-    with socket.create_connection((NAME, PORTS["pubsub"])) as link, link.makefile("rb") as lines:
+    with security.connect(NAME, PORTS["pubsub"]) as link, link.makefile("rb") as lines:
+        link.sendall(security.auth_line())
         while True:
             link.sendall(b"PUB kept news\n")
             assert lines.readline().startswith(b"OK")
@@ -167,7 +171,7 @@ def pubsub_lines() -> Iterator[object]:
 
 
 def chat_websocket() -> Iterator[object]:
-    with connect(f"ws://{BALANCER}:{HTTP}/v1/chat/socket", proxy=None) as link:
+    with connect(f"{security.scheme('ws')}://{BALANCER}:{HTTP}/v1/chat/socket", additional_headers=security.bearer(), proxy=None) as link:
 
         def ask(reply: str, **command: str) -> None:
             link.send(json.dumps(command))
@@ -183,7 +187,7 @@ def chat_websocket() -> Iterator[object]:
 def http_writer() -> Iterator[object]:
     with requests.Session() as session:
         while True:
-            yield session.put(f"http://{BALANCER}:{HTTP}/v1/kv/written", data="value").raise_for_status()
+            yield session.put(f"{security.scheme()}://{BALANCER}:{HTTP}/v1/kv/written", data="value", headers=security.bearer()).raise_for_status()
 
 
 def http_watch() -> Iterator[object]:
@@ -257,13 +261,14 @@ class Progress:
         return {name: pause(list(steps)) for name, steps in self.steps.items()}
 
 
-def start_clients(folder: Path) -> Progress:
+def start_clients(folder: Path, key: S3Key) -> Progress:
     progress, numbers = Progress(), itertools.count()
     for client in (
-        *(changes, librdkafka_producer, librdkafka_consumer, redis_writer, redis_blocking_pop, s3_objects, consul_writer),
+        *(changes, librdkafka_producer, librdkafka_consumer, redis_writer, redis_blocking_pop, consul_writer),
         *(dns_at_the_cut_off_node, pubsub_websocket, pubsub_lines, chat_websocket, http_writer, http_watch, topic_long_poll),
     ):
         progress.run(client.__name__, client)
+    progress.run("s3_objects", lambda: s3_objects(key))
     for consistency in ("default", "stale"):
         progress.run(f"consul_blocking_query {consistency}", lambda consistency=consistency: consul_blocking_query(consistency))
     progress.run("rsyslog_relp", lambda: rsyslog_relp(folder, numbers))
@@ -281,17 +286,19 @@ def main() -> None:
     resolve_name_to_all_nodes()
     with RelayedCluster(options.binary, {"http": HTTP, "peer": PEER, **PORTS}) as cluster:
         folder = cluster.folder
-        cluster.start_test_nodes([f"http.allowed_hosts={NAME}"])
+        cluster.start_test_nodes([f"http.allowed_hosts={NAME}", "access.public=dns,syslog"])
+        cluster.log_in("kafka", "redis", "consul", "pubsub", "chat", "topics", "logs", keys="default")
+        key = cluster.s3_key("create", "s3", "--role=write", "--service=s3") if security.token() else S3Key("any", "any")
         wait_for("n1 to lead", lambda: cluster.try_command("group", "lead", "g1", "n1").returncode == 0)
         call("POST", VICTIM, "/v1/topics", json={"name": "orders", "partitions": 2})
         for topic in ("kept", "echo"):
             call("PUT", VICTIM, f"/v1/pubsub/settings/{topic}", json={"count_max": 1_000})
         cluster.start(*haproxy_command(folder))
         cluster.start(*rsyslog_command(folder))
-        progress = start_clients(folder)
+        progress = start_clients(folder, key)
         if options.jars:
             java = ["java", "-XX:TieredStopAtLevel=1", "-Dslf4j.internal.verbosity=ERROR", "-cp", f"{options.jars.resolve()}/*"]
-            java += [Path(__file__).resolve().with_name("CutOffClients.java"), BROKERS, "orders"]
+            java += [*security.kafka_java("-Dlogin."), Path(__file__).resolve().with_name("CutOffClients.java"), BROKERS, "orders"]
             progress.follow_java(cluster.start(*java, stdout=subprocess.PIPE, stderr=None, text=True).popen.stdout)
         else:
             print("cut-off: Java's Kafka clients are skipped: they need a JDK and --jars")
@@ -299,7 +306,7 @@ def main() -> None:
 
         cluster.cut_off(1)
         cut_at = time.monotonic()
-        wait_for("n1 to notice", lambda: "\nflotilla_cut_off 1" in call("GET", VICTIM, "/metrics").text)
+        wait_for("n1 to notice", lambda: "\nflotilla_cut_off 1" in cluster.inspect("/metrics").decode())
         print(f"{time.monotonic() - cut_at:5.1f} s  until the node is cut off")
         progress.wait_for_steps(max(time.monotonic(), cut_at + SETTLE_S), options.limit)
         pauses = progress.longest_pauses(cut_at)

@@ -20,7 +20,7 @@ from functools import partial
 from http.client import HTTPException
 
 import websockets
-from harness import Cluster, is_ok, request
+from harness import Cluster, is_ok, request, security
 
 PORTS = {"http": 8640, "peer": 8645, "chat": 8650, "pubsub": 8655}
 # The short form has fewer clients. Each sends as much, so the load still lasts through all faults.
@@ -72,7 +72,7 @@ async def person(name: str) -> list[str]:
         node = any_node(node)
         try:
             async with websockets.connect(
-                f"ws://{cluster.address('http', node)}/v1/chat/socket", proxy=None, open_timeout=3, ping_interval=2, ping_timeout=3
+                f"{security.scheme('ws')}://{cluster.address('http', node)}/v1/chat/socket", additional_headers=security.bearer(), proxy=None, open_timeout=3, ping_interval=2, ping_timeout=3
             ) as socket:
                 await socket.send(json.dumps({"do": "hello", "nick": name, "secret": secret}))
                 if "welcome" not in json.loads(await asyncio.wait_for(socket.recv(), 5)):
@@ -111,7 +111,7 @@ async def subscriber() -> list[str]:
         node = any_node(node)
         try:
             async with websockets.connect(
-                f"ws://{cluster.address('http', node)}/v1/pubsub/socket", proxy=None, open_timeout=3, ping_interval=2, ping_timeout=3
+                f"{security.scheme('ws')}://{cluster.address('http', node)}/v1/pubsub/socket", additional_headers=security.bearer(), proxy=None, open_timeout=3, ping_interval=2, ping_timeout=3
             ) as socket:
                 await socket.send(json.dumps({"sub": "storm.log", "from": len(seen) + 1}))
                 while len(seen) < PUBLISHED:
@@ -159,5 +159,6 @@ async def main() -> None:
 
 with Cluster(sys.argv[1], PORTS) as cluster:
     cluster.start_test_nodes()
+    cluster.log_in("chat", "pubsub")
     make_topic_durable()
     asyncio.run(main())

@@ -27,7 +27,7 @@ import kafka_cluster_checks
 import kafka_consumer_protocol
 import kafka_groups
 from confluent_kafka.admin import AdminClient
-from harness import TIMEOUT_S, retry, wait_for
+from harness import TIMEOUT_S, retry, security, wait_for
 from kafka.protocol.consumer import FetchRequest
 from kafka.record import MemoryRecords
 from kafka_cluster import Cluster, running_cluster
@@ -35,7 +35,6 @@ from kafka_logins import scram
 
 # In the order of their numbers in a batch.
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
-SASL = {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "PLAIN", "sasl.username": "any"}
 
 
 def values(codec: str) -> list[bytes]:
@@ -59,7 +58,8 @@ def kcat(cluster: Cluster) -> None:
     """kcat creates a topic by using it, and a group resumes where it stopped."""
 
     def run(*words: str, lines: list[bytes] | None = None) -> list[bytes]:
-        command, text = ["kcat", "-b", cluster.bootstrap, *words], b"\n".join(lines or [])
+        login = [f"-X{name}={value}" for name, value in security.librdkafka().items()]
+        command, text = ["kcat", "-b", cluster.bootstrap, *login, *words], b"\n".join(lines or [])
         done = subprocess.run(command, input=text, capture_output=True, timeout=TIMEOUT_S, check=False, env=environment)
         assert done.returncode == 0, done.stderr.decode()
         return done.stdout.splitlines()
@@ -71,7 +71,7 @@ def kcat(cluster: Cluster) -> None:
     assert b" 3 brokers:" in run("-L")
     assert run("-C", "-t", "kcat", "-e") == ALL_VALUES
     assert run("-G", "kcat", "-X", "auto.offset.reset=earliest", "-e", "kcat") == ALL_VALUES
-    settings = SASL | {"sasl.password": cluster.create_token("kcat", "write", "kcat"), "enable.idempotence": "true"}
+    settings = security.librdkafka(cluster.create_token("kcat", "write", "kcat")) | {"enable.idempotence": "true"}
     options = [word for name, value in settings.items() for word in ("-X", f"{name}={value}")]
     run("-P", "-t", "kcat", *options, lines=[b"idempotent"])
     run("-P", "-t", "kcat", *options, "-X", "transactional.id=kcat", lines=[b"transactional"])
@@ -84,7 +84,7 @@ class ConfluentMember:
     def __init__(self, cluster: Cluster, topic: str, settings: dict[str, Any] | None = None) -> None:
         self.events: list[tuple[str, list[int]]] = []
         self.values: list[bytes] = []
-        common = {"bootstrap.servers": cluster.bootstrap, "group.id": topic, "auto.offset.reset": "earliest", "log_level": 2}
+        common = {**cluster.config(), "group.id": topic, "auto.offset.reset": "earliest", "log_level": 2}
         self.consumer = confluent_kafka.Consumer(common | (settings or {}))
         self.consumer.subscribe([topic], on_assign=self.recorder("assign"), on_revoke=self.recorder("revoke"))
 
@@ -104,7 +104,7 @@ class ConfluentMember:
 def confluent(cluster: Cluster) -> None:
     """librdkafka copies a topic in a transaction, after an aborted attempt that nobody sees."""
     source, copy = cluster.create_topic("confluent-in", 3), cluster.create_topic("confluent-out")
-    login = SASL | {"bootstrap.servers": cluster.bootstrap, "sasl.password": cluster.create_token("confluent", "write", "confluent")}
+    login = cluster.config(cluster.create_token("confluent", "write", "confluent"))
     for codec in CODECS:
         producer = confluent_kafka.Producer(login | {"compression.type": codec, "enable.idempotence": codec != "none"})
         for value in values(codec):
@@ -151,8 +151,7 @@ def cooperative(cluster: Cluster) -> None:
 
 def python_login(cluster: Cluster, name: str) -> dict[str, Any]:
     """The arguments with which kafka-python and aiokafka use a token for the topics that start with `name`."""
-    login = {"security_protocol": "SASL_PLAINTEXT", "sasl_mechanism": "PLAIN", "sasl_plain_username": "any"}
-    return login | {"sasl_plain_password": cluster.create_token(name, "write", name), "bootstrap_servers": cluster.bootstrap}
+    return cluster.python_config(cluster.create_token(name, "write", name))
 
 
 def kafka_python(cluster: Cluster) -> None:
@@ -160,7 +159,7 @@ def kafka_python(cluster: Cluster) -> None:
     topic, login = cluster.create_topic("python"), python_login(cluster, "python")
     partition = kafka.TopicPartition(topic, 0)
     for codec in CODECS:
-        with kafka.KafkaProducer(bootstrap_servers=cluster.bootstrap, compression_type=None if codec == "none" else codec) as producer:
+        with kafka.KafkaProducer(**cluster.python_config(), compression_type=None if codec == "none" else codec) as producer:
             assert all(sent.get(TIMEOUT_S) for sent in [producer.send(topic, value) for value in values(codec)])
     assert_stored_with_every_codec(cluster, topic)
     settings = {"group_id": topic, "auto_offset_reset": "earliest", "isolation_level": "read_committed", "enable_auto_commit": False}
@@ -186,7 +185,7 @@ def aio_kafka(cluster: Cluster) -> None:
     async def run() -> None:
         for codec in CODECS:
             settings = {} if codec == "none" else {"compression_type": codec, "enable_idempotence": True}
-            async with aiokafka.AIOKafkaProducer(bootstrap_servers=cluster.bootstrap, **settings) as producer:
+            async with aiokafka.AIOKafkaProducer(**cluster.python_config(), **settings) as producer:
                 await asyncio.gather(*[await producer.send(topic, value) for value in values(codec)])
         settings = {"group_id": topic, "auto_offset_reset": "earliest", "isolation_level": "read_committed", "enable_auto_commit": False}
         async with aiokafka.AIOKafkaConsumer(topic, **settings, **login) as consumer:
@@ -220,7 +219,7 @@ def killed_coordinator(cluster: Cluster) -> None:
 
     def describe_once() -> Any:
         # A new client each time: librdkafka's admin client keeps waiting for the coordinator that it has cached.
-        admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 2})
+        admin = AdminClient({**cluster.config(), "log_level": 2})
         return admin.describe_consumer_groups([topic])[topic].result(TIMEOUT_S)
 
     def describe() -> Any:
@@ -230,7 +229,7 @@ def killed_coordinator(cluster: Cluster) -> None:
     before, events = describe(), [list(member.events) for member in members]
     with kafka_consumer_protocol.surviving_group(cluster):
         cluster.nodes[before.coordinator.id].send_signal(signal.SIGKILL)
-    producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap, "enable.idempotence": True, "log_level": 2})
+    producer = confluent_kafka.Producer({**cluster.config(), "enable.idempotence": True, "log_level": 2})
     for partition in range(2):
         producer.produce(topic, b"after", partition=partition)
     assert producer.flush(TIMEOUT_S) == 0

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import urllib.request
-
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, OffsetSpec
 from harness import TIMEOUT_S, wait_for
@@ -17,7 +15,7 @@ from kafka_groups import TOPIC_FORBIDDEN, Connection
 def listeners(cluster: Cluster) -> None:
     """Clients learn only the addresses of the listener that they came through."""
     for addresses in (cluster.addresses("kafka"), [cluster.external_address(node) for node in cluster.ids]):
-        admin = AdminClient({"bootstrap.servers": addresses[0]})
+        admin = AdminClient(cluster.config() | {"bootstrap.servers": addresses[0]})
         brokers = [*admin.list_topics(timeout=TIMEOUT_S).brokers.values()]
         brokers.append(admin.describe_consumer_groups(["listeners"])["listeners"].result(TIMEOUT_S).coordinator)
         assert all(f"{each.host}:{each.port}" == addresses[each.id - 1] for each in brokers), brokers
@@ -44,7 +42,7 @@ def topic_ids(cluster: Cluster) -> None:
 def refused_records(cluster: Cluster) -> None:
     """A producer hears why a request is too large, or its topic is reserved."""
     topic, errors = cluster.create_topic("oversized"), {}
-    producer = Producer({"bootstrap.servers": cluster.bootstrap, "message.max.bytes": 30 << 20, "log_level": 2})
+    producer = Producer({**cluster.config(), "message.max.bytes": 30 << 20, "log_level": 2})
     for name, value in ((topic, bytes(17 << 20)), ("__consumer_offsets", b"small")):
         producer.produce(name, value, on_delivery=lambda error, sent: errors.update({sent.topic(): error.code()}))
     assert producer.flush(TIMEOUT_S) == 0
@@ -53,7 +51,7 @@ def refused_records(cluster: Cluster) -> None:
 
 def monitoring(cluster: Cluster) -> None:
     """A monitor finds the newest record through librdkafka, and a group's lag in the metrics."""
-    topic, common = cluster.create_topic("monitored"), {"bootstrap.servers": cluster.bootstrap}
+    topic, common = cluster.create_topic("monitored"), cluster.config()
     producer, admin = Producer(common | {"enable.idempotence": True}), AdminClient(common)
     for timestamp in (10, 30, 20):
         producer.produce(topic, b"value", timestamp=timestamp)
@@ -65,8 +63,7 @@ def monitoring(cluster: Cluster) -> None:
     consumer.close()
 
     def scrape() -> list[str]:
-        with urllib.request.urlopen(cluster.url("/v1/services/metrics"), timeout=TIMEOUT_S) as response:
-            return response.read().decode().splitlines()
+        return cluster.inspect("/v1/services/metrics").decode().splitlines()
 
     series = r'flotilla_topics_consumer_lag_records{topic="monitored",consumer_group="a\"b"} 2'
     wait_for("the group's lag", lambda: series in scrape())

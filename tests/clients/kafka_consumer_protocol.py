@@ -25,7 +25,7 @@ class Group:
     def __init__(self, cluster: Cluster, name: str) -> None:
         self.name, self.config = (
             cluster.create_topic(name, PARTITIONS),
-            {"bootstrap.servers": cluster.bootstrap, "log_level": 0},
+            {**cluster.config(), "log_level": 0},
         )
         self.admin, self.producer = AdminClient(self.config), Producer(self.config)
         self.members: list[Consumer] = []
@@ -144,12 +144,7 @@ def consumer_protocol(cluster: Cluster) -> None:
 def consumer_protocol_tokens(cluster: Cluster) -> None:
     """A limited token neither subscribes to a foreign topic, nor joins the group of one."""
     token = cluster.create_token("modern", "read", "modern.")
-    login = {
-        "security.protocol": "SASL_PLAINTEXT",
-        "sasl.mechanism": "PLAIN",
-        "sasl.username": "modern",
-        "sasl.password": token,
-    }
+    login = cluster.config(token)
     with closing(Group(cluster, "foreign-modern")) as group:
         group.join({})
         group.settle()

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import signal
-import socket
 import struct
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
 
-from harness import TIMEOUT_S, wait_for
+from harness import security, wait_for
 from kafka.protocol.admin import DeleteGroupsRequest, DescribeGroupsRequest, ListGroupsRequest
 from kafka.protocol.consumer import (
     HeartbeatRequest,
@@ -36,12 +35,12 @@ SETTINGS = ["services.kafka.group_max_size=20"]
 
 
 class Connection:
-    """A connection to one broker."""
+    """A connection to one broker. With an empty token, it does not log in."""
 
     def __init__(self, cluster: Cluster, node: int, token: str | None = None) -> None:
         self.node, self.protocol = node, KafkaProtocol(client_id="groups")
-        self.socket = socket.create_connection(("127.0.0.1", cluster.port_of("kafka", node)), TIMEOUT_S)
-        if token:
+        self.socket = security.connect("127.0.0.1", cluster.port_of("kafka", node))
+        if token := security.token() if token is None else token:
             self.call(SaslHandshakeRequest[1](mechanism="PLAIN"))
             assert self.call(SaslAuthenticateRequest[1](auth_bytes=f"\0any\0{token}".encode())).error_code == 0
 

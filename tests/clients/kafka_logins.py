@@ -12,7 +12,7 @@ from pathlib import Path
 
 import kafka
 from confluent_kafka.admin import AdminClient
-from harness import TIMEOUT_S, wait_for
+from harness import TIMEOUT_S, security, wait_for
 from kafka.protocol.sasl import SaslAuthenticateRequest, SaslHandshakeRequest
 from kafka_cluster import Cluster
 from kafka_groups import Connection
@@ -26,7 +26,7 @@ def logs_in(
     cluster: Cluster, node: int, login: tuple[str, str], version: int = 1, mechanism: str = "SCRAM-SHA-256"
 ) -> bool:
     """One exchange after a handshake of this version. Stock clients choose the version themselves."""
-    connection, algorithm = Connection(cluster, node), HASHES[mechanism]
+    connection, algorithm = Connection(cluster, node, token=""), HASHES[mechanism]
     with connection.socket, connection.socket.makefile("rb") as replies:
 
         def exchange(message: str) -> str:
@@ -53,12 +53,7 @@ def logs_in(
 
 def stock_clients_log_in(cluster: Cluster, user: str, password: str) -> None:
     for mechanism in HASHES:
-        settings = {
-            "bootstrap.servers": cluster.bootstrap,
-            "security.protocol": "SASL_PLAINTEXT",
-            "sasl.mechanism": mechanism,
-        }
-        librdkafka = settings | {"sasl.username": user, "sasl.password": password}
+        librdkafka = cluster.config() | security.librdkafka(password, user, mechanism)
         assert list(AdminClient(librdkafka).list_topics(timeout=TIMEOUT_S).topics) == [NAME]
         # Debian's kcat has an older librdkafka.
         flags = [f"-X{name}={value}" for name, value in librdkafka.items()]
@@ -66,8 +61,7 @@ def stock_clients_log_in(cluster: Cluster, user: str, password: str) -> None:
             ["kcat", "-LJ", "-b", cluster.bootstrap, f"-m{TIMEOUT_S}", *flags], timeout=TIMEOUT_S
         )
         assert [topic["topic"] for topic in json.loads(listed)["topics"]] == [NAME]
-        arguments = {name.replace(".", "_"): value for name, value in settings.items()}
-        consumer = kafka.KafkaConsumer(sasl_plain_username=user, sasl_plain_password=password, **arguments)
+        consumer = kafka.KafkaConsumer(**cluster.python_config() | security.kafka_python(password, user, mechanism))
         assert consumer.topics() == {NAME}
         consumer.close()
     environment = cluster.client_environment() | {"KAFKA_USERNAME": user, "KAFKA_PASSWORD": password}

@@ -15,7 +15,9 @@ import types
 from pathlib import Path
 from unittest import mock
 
+import kafka
 import pytest
+from harness import security
 from kafka_cluster import running_cluster
 from left_out import expect_failures
 
@@ -32,6 +34,12 @@ def pytest_load_initial_conftests() -> None:
     package = sys.modules["test"] = types.ModuleType("test")
     package.__path__ = [str(Path("test").resolve())]
     sys.modules["test.service"] = mock.Mock()
+
+
+def pytest_configure() -> None:
+    """The suite has no settings for an external broker's TLS and login, so they become the clients' defaults."""
+    for client in (kafka.KafkaAdminClient, kafka.KafkaConsumer, kafka.KafkaProducer):
+        client.DEFAULT_CONFIG.update(security.kafka_python())
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -25,6 +25,7 @@ import kafka
 from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, KafkaError, KafkaException, Producer, TopicPartition, admin
 from harness import TIMEOUT_S, fetch, wait_for
 from kafka_cluster import Cluster, running_cluster
+from kafka_groups import Connection
 
 PARTITIONS_MAX = 500
 
@@ -33,8 +34,7 @@ admin_client: admin.AdminClient
 
 
 def config(token: str | None = None, **more: Any) -> dict[str, Any]:
-    sasl = {"security_protocol": "SASL_PLAINTEXT", "sasl_mechanism": "PLAIN", "sasl_username": "u", "sasl_password": token}
-    settings = {"bootstrap_servers": cluster.bootstrap, **(sasl if token else {}), **more}
+    settings = cluster.config(token) | more
     return {"logger": logging.getLogger(), **{name.replace("_", "."): value for name, value in settings.items()}}
 
 
@@ -160,7 +160,7 @@ def check_timeout() -> None:
 def check_kafka_python() -> None:
     """kafka-python aborts and commits, with offsets."""
     create("python")
-    producer = kafka.KafkaProducer(transactional_id="python", bootstrap_servers=cluster.bootstrap)
+    producer = kafka.KafkaProducer(transactional_id="python", **cluster.python_config())
     producer.init_transactions()
     for offset, end in enumerate([producer.abort_transaction, producer.commit_transaction, producer.abort_transaction]):
         producer.begin_transaction()
@@ -220,7 +220,7 @@ def check_permissions() -> None:
 
 
 def describe(transactional_id: str) -> Any:
-    client = kafka.KafkaAdminClient(bootstrap_servers=cluster.bootstrap)
+    client = kafka.KafkaAdminClient(**cluster.python_config())
     listed = [listing.transactional_id for listings in client.list_transactions().values() for listing in listings]
     assert transactional_id in listed
     transaction = client.describe_transactions([transactional_id])[transactional_id]
@@ -238,9 +238,9 @@ def check_late_commit() -> None:
     def send(connection: socket.socket, key: int, body: bytes) -> None:
         connection.sendall(struct.pack(">ihhih", 10 + len(body), key, 0, 0, -1) + body)
 
-    with socket.create_connection(("127.0.0.1", cluster.port_of("kafka", node)), TIMEOUT_S) as connection:
+    with Connection(cluster, node).socket as connection:
         send(connection, 18, b"")  # ApiVersions
-        (length,) = struct.unpack(">i", connection.recv(4, socket.MSG_WAITALL))
+        (length,) = struct.unpack(">i", connection.recv(4))
         while length:
             length -= len(connection.recv(length))
         cluster.nodes[node].send_signal(signal.SIGSTOP)

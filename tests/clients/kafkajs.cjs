@@ -17,8 +17,9 @@ async function atCurrentCoordinator(call, attempts = 20) {
 }
 
 async function main() {
+  const ssl = Boolean(process.env.FLOTILLA_CA_FILE);
   const sasl = { mechanism: "plain", username: "any", password: process.env.KAFKA_TOKEN };
-  const kafka = new Kafka({ brokers: process.argv[2].split(","), sasl, logLevel: logLevel.ERROR });
+  const kafka = new Kafka({ brokers: process.argv[2].split(","), ssl, sasl, logLevel: logLevel.ERROR });
   const createProducer = (options) => kafka.producer({ createPartitioner: Partitioners.DefaultPartitioner, ...options });
   const [admin, consumer] = [kafka.admin(), kafka.consumer({ groupId, maxWaitTimeInMs: 500 })];
   const [plain, idempotent] = [createProducer(), createProducer({ idempotent: true })];

@@ -75,7 +75,7 @@ def execute(run: Run, source: Path, cluster: Cluster, logs: Path) -> dict[str, s
     """Returns PASSED, FAILED or SKIPPED for each of the run's tests."""
     name = run.tests[0].replace(":", "-")
     configuration, log = cluster.folder / f"{name}.conf", logs / f"{name}.log"
-    configuration.write_text(f"bootstrap.servers={cluster.bootstrap}\n", encoding="utf-8")
+    configuration.write_text("".join(f"{key}={value}\n" for key, value in cluster.config().items()), encoding="utf-8")
     environment = {
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
         "LD_LIBRARY_PATH": f"{source}/src:{source}/src-cpp",

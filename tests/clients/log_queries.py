@@ -1,4 +1,4 @@
-"""logcli and Grafana's requests against Loki's API of `flotilla dev --port PORT`: log_queries.py BINARY PORT [LOGCLI]
+"""logcli and Grafana's requests against Loki's API of nodes with the ports of `flotilla dev --port PORT`: log_queries.py BINARY PORT [LOGCLI]
 
 logcli has Loki's own engine for pipelines, which it runs on its standard input, so it also says what each query should give.
 """
@@ -16,11 +16,12 @@ import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from harness import TIMEOUT_S
+from harness import TIMEOUT_S, security
 
 BINARY, PORT = sys.argv[1], int(sys.argv[2])
 LOGCLI = sys.argv[3] if len(sys.argv) > 3 else None
-SENDING_NODE, ADDRESS = f"127.0.0.1:{PORT + 1}", f"http://127.0.0.1:{PORT + 2}/v1/logs"
+SENDING_NODE, ADDRESS = f"127.0.0.1:{PORT + 1}", f"{security.scheme()}://127.0.0.1:{PORT + 2}/v1/logs"
+LOGIN = [f"--ca-cert={security.authority()}", f"--bearer-token={security.token()}"] if security.authority() else []
 
 # Keeps this run's lines apart from those of an earlier one.
 RUN = f"r{os.getpid()}"
@@ -60,7 +61,9 @@ OTHER_LABELS = {"app", "source", "host", "program", "service_name", "level", "de
 
 def get(route: str, **parameters: object) -> Any:
     url = f"{ADDRESS}/loki/api/v1/{route}?{urllib.parse.urlencode(parameters)}"
-    request = urllib.request.Request(url, headers={"X-Loki-Response-Encoding-Flags": "categorize-labels"})
+    request = urllib.request.Request(
+        url, headers={"X-Loki-Response-Encoding-Flags": "categorize-labels", **security.bearer()}
+    )
     try:
         with urllib.request.urlopen(request, timeout=TIMEOUT_S) as response:
             return json.load(response)
@@ -74,7 +77,7 @@ def send(program: str, text: str) -> None:
 
 
 def logcli(*arguments: str, stdin: str = "") -> list[str]:
-    command = [str(LOGCLI), "--addr", ADDRESS, "--quiet", *arguments]
+    command = [str(LOGCLI), "--addr", ADDRESS, *LOGIN, "--quiet", *arguments]
     return subprocess.run(
         command, input=stdin, stdout=subprocess.PIPE, text=True, check=True, timeout=TIMEOUT_S
     ).stdout.splitlines()
@@ -84,7 +87,9 @@ def store_lines() -> None:
     send(f"{RUN}bulk", "".join(f"line {number}\n" for number in range(2500)))
     values = [[str(BACKLOG_NS + number), line] for number, line in enumerate(LINES)]
     body = json.dumps({"streams": [{"stream": {"app": RUN}, "values": values}]}).encode()
-    request = urllib.request.Request(f"{ADDRESS}/loki/api/v1/push", body, {"content-type": "application/json"})
+    request = urllib.request.Request(
+        f"{ADDRESS}/loki/api/v1/push", body, {"content-type": "application/json", **security.bearer()}
+    )
     urllib.request.urlopen(request, timeout=TIMEOUT_S).close()
 
 
@@ -121,7 +126,7 @@ def check_commands() -> None:
 
 
 def check_tail() -> None:
-    command = [str(LOGCLI), "--addr", ADDRESS, "--quiet", "query", "--output=raw", "--tail", "--limit=1"]
+    command = [str(LOGCLI), "--addr", ADDRESS, *LOGIN, "--quiet", "query", "--output=raw", "--tail", "--limit=1"]
     command = ["timeout", str(TIMEOUT_S), *command, f'{{program="{RUN}bulk"}} != "hidden"']
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as follower:
         try:

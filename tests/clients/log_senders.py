@@ -1,4 +1,4 @@
-"""Stock log senders against the syslog listener of `flotilla dev --port PORT`: log_senders.py BINARY PORT
+"""Stock log senders against the syslog listener of nodes with the ports of `flotilla dev --port PORT`: log_senders.py BINARY PORT
 
 log4j runs only where Java and Debian's liblog4j2-java are installed, and the journal only with systemd-journal-remote.
 """
@@ -21,14 +21,20 @@ from contextlib import contextmanager, suppress
 from logging.handlers import SysLogHandler
 from pathlib import Path
 
-from harness import TIMEOUT_S, Sandbox, free_port, installed, wait_for
+from harness import TIMEOUT_S, Sandbox, free_port, installed, security, tls_tunnel, wait_for
 from rfc5424logging import Rfc5424SysLogHandler
 
 BINARY, PORT = sys.argv[1], int(sys.argv[2])
 SYSLOG = ("127.0.0.1", PORT + 141)
+TUNNEL = (SYSLOG[0], tls_tunnel(SYSLOG[1]))
+CA_FILE = security.authority()
 NODES = f"127.0.0.1:{PORT + 2},127.0.0.1:{PORT + 3}"
 SEARCH_PATH = f"{os.environ['PATH']}:/usr/lib/systemd"
 LOG4J_JARS = [Path(f"/usr/share/java/log4j-{part}.jar") for part in ("api", "core")]
+RSYSLOG_TLS = {
+    "omfwd": f'streamDriver="ossl" streamDriverMode="1" streamDriverAuthMode="x509/certvalid" streamDriver.CAFile="{CA_FILE}"',
+    "omrelp": f'tls="on" tls.caCert="{CA_FILE}" tls.authMode="name" tls.permittedPeer="localhost"',
+}
 
 # Keeps this run's lines apart from those of an earlier one.
 RUN = f"r{os.getpid()}"
@@ -61,7 +67,7 @@ def check_logger(_folder: Path) -> None:
             "--server",
             SYSLOG[0],
             "--port",
-            SYSLOG[1],
+            TUNNEL[1] if "--tcp" in mode else SYSLOG[1],
             "--tag",
             f"{RUN}logger{number}",
             "--priority",
@@ -72,8 +78,9 @@ def check_logger(_folder: Path) -> None:
 
 
 def check_python(_folder: Path) -> None:
-    handlers = [SysLogHandler(SYSLOG, socktype=kind) for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM)]
-    handlers += [Rfc5424SysLogHandler(SYSLOG, socktype=socket.SOCK_STREAM, framing=framing) for framing in (1, 2)]
+    handlers = [SysLogHandler(TUNNEL, socktype=socket.SOCK_STREAM), SysLogHandler(SYSLOG)]
+    tls = {"tls_enable": bool(CA_FILE), "tls_ca_bundle": CA_FILE}
+    handlers += [Rfc5424SysLogHandler(SYSLOG, socktype=socket.SOCK_STREAM, framing=framing, **tls) for framing in (1, 2)]
     handlers += [Rfc5424SysLogHandler(SYSLOG)]
     for number, handler in enumerate(handlers):
         logger = logging.Logger(f"{RUN}python{number}")
@@ -86,7 +93,8 @@ def check_python(_folder: Path) -> None:
 
 
 def check_winston(_folder: Path) -> None:
-    modes = [{"protocol": "tcp4"}, {"protocol": "tcp4", "type": "5424", "eol": "\n"}, {"protocol": "udp4"}]
+    stream = "tls4" if CA_FILE else "tcp4"
+    modes = [{"protocol": stream}, {"protocol": stream, "type": "5424", "eol": "\n"}, {"protocol": "udp4"}]
     options = [
         {"host": SYSLOG[0], "port": SYSLOG[1], "app_name": f"{RUN}winston{number}", **mode}
         for number, mode in enumerate(modes)
@@ -109,10 +117,14 @@ def check_winston(_folder: Path) -> None:
 def check_log4j(folder: Path) -> str | None:
     if not (shutil.which("javac") and all(jar.exists() for jar in LOG4J_JARS)):
         return "needs Java and log4j"
+    tls = ""
+    if CA_FILE:
+        run("keytool", "-importcert", "-noprompt", "-file", CA_FILE, "-keystore", folder / "trust", "-storepass", "public")
+        tls = f'<Ssl><TrustStore location="{folder}/trust" password="public"/></Ssl>'
     # Appenders with one address share a connection, so each format goes to another node.
     formats = ['format="RFC5424" id="App"', 'format="RFC5424" id="App" newLine="true"', ""]
     appenders = "".join(
-        f'<Syslog name="a{n}" host="{SYSLOG[0]}" port="{SYSLOG[1] + n}" protocol="TCP" appName="shop" {options}/>'
+        f'<Syslog name="a{n}" host="{SYSLOG[0]}" port="{SYSLOG[1] + n}" protocol="TCP" appName="shop" {options}>{tls}</Syslog>'
         for n, options in enumerate(formats)
     )
     loggers = "".join(f'<Logger name="l{n}" level="info"><AppenderRef ref="a{n}"/></Logger>' for n in range(3))
@@ -144,7 +156,7 @@ def rsyslog(folder: Path, actions: str) -> Iterator[Callable[[str, str], None]]:
     path = folder / "log.sock"
     path.unlink(missing_ok=True)
     (folder / "rsyslog.conf").write_text(f"""global(workDirectory="{folder}" maxMessageSize="400k")
-        module(load="imuxsock" SysSock.Use="off") module(load="omrelp") input(type="imuxsock" socket="{path}")
+        module(load="imuxsock" SysSock.Use="off") module(load="omrelp" tls.tlslib="openssl") input(type="imuxsock" socket="{path}")
         {actions}""")
     with Sandbox() as sandbox, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as local:
         sandbox.start(installed("rsyslogd"), "-n", "-f", folder / "rsyslog.conf", "-i", folder / "rsyslog.pid")
@@ -154,6 +166,8 @@ def rsyslog(folder: Path, actions: str) -> Iterator[Callable[[str, str], None]]:
 
 
 def forward(program: str, module: str, options: str = "", port: int = SYSLOG[1]) -> str:
+    if CA_FILE and port == SYSLOG[1]:
+        options += f" {RSYSLOG_TLS[module]}"
     action = f'type="{module}" target="{SYSLOG[0]}" port="{port}" action.resumeRetryCount="-1" action.resumeInterval="1" {options}'
     return f'if $programname == "{program}" then action({action})\n'
 
@@ -188,13 +202,13 @@ def check_relp_resends(folder: Path) -> None:
     ):
         relay.settimeout(TIMEOUT_S)
         log(name, "first")
-        with relay.accept()[0] as client, socket.create_connection(SYSLOG) as node:
+        with relay.accept()[0] as client, socket.create_connection(TUNNEL) as node:
             node.sendall(client.recv(1 << 10))
             client.sendall(node.recv(1 << 10))
             assert b"first" in client.recv(1 << 10)
             client.sendall(b"0 serverclose 0\n")
         log(name, "second")
-        with relay.accept()[0] as client, socket.create_connection(SYSLOG) as node:
+        with relay.accept()[0] as client, socket.create_connection(TUNNEL) as node:
             for ends in (client, node), (node, client):
                 threading.Thread(target=copy, args=ends, daemon=True).start()
             expect(name, ["warning: first", "warning: second"], may_repeat=True)
@@ -245,6 +259,9 @@ def check_documented_rsyslog(folder: Path) -> None:
     )
     relays, name, sent = [NodeRelay(node) for node in range(3)], f"{RUN}manual", []
     balancer = manual.split("```text\n")[1].split("```")[0].replace("127.0.0.1:5514", f"{SYSLOG[0]}:{port}")
+    if CA_FILE:
+        rules = rules.replace('type="omrelp"', f'type="omrelp" {RSYSLOG_TLS["omrelp"]}')
+        balancer = balancer.replace("default-server", f"default-server check-ssl ca-file {CA_FILE}")
     for node, relay in enumerate(relays, 1):
         balancer = balancer.replace(f"NODE{node}:5514 port 7101", f"{SYSLOG[0]}:{relay.port} port {PORT + node}")
     (folder / "haproxy.cfg").write_text(f"global\n  maxconn 50\n{balancer}")

@@ -20,6 +20,7 @@ function sendToLoki(host, format, program) {
   const winston = require("winston");
   const LokiTransport = require("winston-loki");
   const options = { host, json: format === "json", labels: { job: program }, batching: false, onConnectionError: fail };
+  if (process.env.SENDER_TOKEN) options.basicAuth = `any:${process.env.SENDER_TOKEN}`;
   const transport = new LokiTransport(options);
   // Without the optional package snappy, the transport silently sends JSON.
   if (transport.batcher.options.json !== options.json) fail("winston-loki cannot send protobuf");

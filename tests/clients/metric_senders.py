@@ -1,4 +1,4 @@
-"""Stock senders of metrics, OpenTelemetry's SDKs, and Loki's clients, against `flotilla dev`.
+"""Stock senders of metrics, OpenTelemetry's SDKs, and Loki's clients, against nodes with the ports of `flotilla dev`.
 
 python metric_senders.py FLOTILLA DEV_PORT [CHECK...]
 
@@ -23,20 +23,30 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from functools import partial
 
 import graphyte
 import logging_loki
 import prometheus_client
 import requests
 import statsd
-from harness import TIMEOUT_S, Sandbox, free_port, installed, wait_for
+from harness import TIMEOUT_S, Sandbox, free_port, installed, security, tls_tunnel, wait_for
 
 GRAPHITE_PORTS_ABOVE, STATSD_PORTS_ABOVE = 150, 160
+# Senders have the role `send`, and only an admin may change scrape targets.
+SENDER_TOKEN, ADMIN_TOKEN = os.environ.get("SENDER_TOKEN"), os.environ.get("ADMIN_TOKEN")
 NODE_SENDERS = Path(__file__).with_suffix(".cjs")
 OTEL_APPLICATIONS = {
     "python": [sys.executable, Path(__file__).with_name("otel_application.py")],
     "node": ["node", NODE_SENDERS, "opentelemetry"],
 }
+
+
+def open_session(token: str | None = None) -> requests.Session:
+    session = requests.Session()
+    session.trust_env, session.verify = False, security.authority() or True
+    session.headers.update(security.bearer(token))
+    return session
 
 
 @dataclass
@@ -49,19 +59,14 @@ class Context:
     name: str
 
     def url(self, path: str, node: int = 1) -> str:
-        return f"http://127.0.0.1:{self.dev_port + node}{path}"
+        return f"{security.scheme()}://127.0.0.1:{self.dev_port + node}{path}"
 
-    @property
-    def graphite_port(self) -> int:
-        return self.dev_port + GRAPHITE_PORTS_ABOVE + 1
-
-    @property
-    def statsd_port(self) -> int:
-        return self.dev_port + STATSD_PORTS_ABOVE + 1
+    def port(self, above: int, protocol: str) -> int:
+        port = self.dev_port + above + 1
+        return tls_tunnel(port) if protocol == "tcp" else port
 
     def request(self, method: str, path: str, node: int = 1, **options: object) -> requests.Response:
-        with requests.Session() as session:
-            session.trust_env = False
+        with open_session(None if method == "GET" else ADMIN_TOKEN) as session:
             response = session.request(method, self.url(path, node), timeout=TIMEOUT_S, **options)
         assert response.ok, f"{method} {path}: {response.status_code} {response.text}"
         return response
@@ -125,6 +130,8 @@ def check_prometheus(context: Context) -> None:
             remote_write:
               - url: {context.url("/v1/metrics/api/v1/write")}
                 queue_config: {{batch_send_deadline: 200ms}}
+                bearer_token: "{SENDER_TOKEN or ""}"
+                tls_config: {{ca_file: "{security.authority() or ""}"}}
         """)
         context.sandbox.start(
             installed("prometheus"), "--config.file=prometheus.yml", "--storage.tsdb.path=data", listen, env={}
@@ -181,8 +188,7 @@ def check_relabelling(context: Context) -> None:
         context.sandbox.start(installed("prometheus"), *flags, env={})
 
         def describe(base: str) -> tuple[list, list]:
-            with requests.Session() as session:
-                session.trust_env = False
+            with open_session() as session:
                 query = f'{{job="{context.name}",__name__!~"scrape_duration_seconds|scrape_series_added"}}'
                 replies = [
                     session.get(f"{base}/api/v1/{route}", params=params, timeout=TIMEOUT_S)
@@ -227,23 +233,26 @@ def check_pushgateway(context: Context) -> None:
         prometheus_client.Gauge(name, "A gauge.", registry=registry).set(value)
         return registry
 
+    login = partial(prometheus_client.exposition.basic_auth_handler, username="any", password=security.token())
     gauges = f'{{job="{context.name}",path="/var/a b",__name__=~"backup_.*"}}'
-    prometheus_client.push_to_gateway(gateway, context.name, registry_of("backup_bytes", 1), key)
-    prometheus_client.pushadd_to_gateway(gateway, context.name, registry_of("backup_files", 2), key)
+    prometheus_client.push_to_gateway(gateway, context.name, registry_of("backup_bytes", 1), key, handler=login)
+    prometheus_client.pushadd_to_gateway(gateway, context.name, registry_of("backup_files", 2), key, handler=login)
     context.expect(gauges, 1, 2)
     context.expect(f'abs(time() - push_time_seconds{{job="{context.name}"}}) < bool 600', 1)
     groups = context.request("GET", "/v1/metrics/pushgateway/api/v1/metrics", 2).json()["data"]
     [group] = [group for group in groups if group["labels"]["job"] == context.name]
     assert group["last_push_successful"] and group["backup_files"]["metrics"][0]["value"] == "2", group
-    prometheus_client.push_to_gateway(gateway, context.name, registry_of("backup_files", 3), key)
+    prometheus_client.push_to_gateway(gateway, context.name, registry_of("backup_files", 3), key, handler=login)
     context.expect(gauges, 3)
-    prometheus_client.delete_from_gateway(gateway, context.name, key)
+    prometheus_client.delete_from_gateway(gateway, context.name, key, handler=login)
     context.expect(f'{{job="{context.name}"}}')
 
 
 def run_otel_application(context: Context, language: str, service: str, **settings: str) -> str:
     """Returns the id of its trace."""
     environment = {**os.environ, "OTEL_EXPORTER_OTLP_ENDPOINT": context.url(""), "OTEL_SERVICE_NAME": service}
+    if SENDER_TOKEN:
+        settings |= {"HEADERS": f"Authorization=Bearer%20{SENDER_TOKEN}", "CERTIFICATE": security.authority()}
     environment.update((f"OTEL_EXPORTER_OTLP_{name}", value) for name, value in settings.items())
     run = subprocess.run(
         OTEL_APPLICATIONS[language], env=environment, capture_output=True, text=True, check=False, timeout=TIMEOUT_S
@@ -301,7 +310,7 @@ def check_collectd(context: Context) -> None:
         <Plugin write_graphite>
             <Node "flotilla">
                 Host "127.0.0.1"
-                Port "{context.graphite_port}"
+                Port "{context.port(GRAPHITE_PORTS_ABOVE, "tcp")}"
             </Node>
         </Plugin>
     """)
@@ -314,7 +323,7 @@ def check_collectd(context: Context) -> None:
 def check_graphyte(context: Context) -> None:
     for protocol in "tcp", "udp":
         prefix = f"{context.name}.{protocol}"
-        sender = graphyte.Sender("127.0.0.1", context.graphite_port, prefix, protocol=protocol, raise_send_errors=True)
+        sender = graphyte.Sender("127.0.0.1", context.port(GRAPHITE_PORTS_ABOVE, protocol), prefix, protocol=protocol, raise_send_errors=True)
         sender.send("queue", 12.5, time.time() - 2)
         sender.send("orders", 7, time.time() - 3600, tags={"shop": "north"})
         context.expect(f'{{"{prefix}.queue"}}', 12.5)
@@ -324,7 +333,7 @@ def check_graphyte(context: Context) -> None:
 def check_statsd(context: Context) -> None:
     clients = {"udp": statsd.StatsClient, "tcp": statsd.TCPStatsClient}
     for protocol, connect in clients.items():
-        client = connect("127.0.0.1", context.statsd_port, f"{context.name}.{protocol}")
+        client = connect("127.0.0.1", context.port(STATSD_PORTS_ABOVE, protocol), f"{context.name}.{protocol}")
         with client.pipeline() as pipeline:
             pipeline.incr("orders", 3)
             pipeline.incr("orders", 4)
@@ -345,7 +354,7 @@ def check_statsd(context: Context) -> None:
 def check_hot_shots(context: Context) -> None:
     prefixes = {protocol: f"{context.name}.{protocol}." for protocol in ("udp", "tcp")}
     for protocol, prefix in prefixes.items():
-        context.run_node_sender("hot-shots", context.statsd_port, protocol, prefix)
+        context.run_node_sender("hot-shots", context.port(STATSD_PORTS_ABOVE, protocol), protocol, prefix)
     for prefix in prefixes.values():
         context.expect(f'{{"{prefix}orders_total",shop="north"}}', 7)
         context.expect(f'{{"{prefix}queue"}}', 12.5)
@@ -354,9 +363,10 @@ def check_hot_shots(context: Context) -> None:
 def check_python_logging_loki(context: Context) -> None:
     logger = logging.Logger("shop")
     handler = logging_loki.LokiHandler(
-        context.url("/v1/logs/loki/api/v1/push"), tags={"job": context.name}, version="1"
+        context.url("/v1/logs/loki/api/v1/push"), tags={"job": context.name}, version="1", auth=SENDER_TOKEN and ("any", SENDER_TOKEN)
     )
     handler.emitter.session.trust_env = False
+    handler.emitter.session.verify = security.authority() or True
     logger.addHandler(handler)
     logger.warning("two\nlines from Zürich", extra={"tags": {"order": "a81f"}})
     context.expect_line(context.name, "a81f", "warning: two\\nlines from Zürich")

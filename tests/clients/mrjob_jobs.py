@@ -1,6 +1,6 @@
 """Stock mrjob programs through `flotilla mapreduce hadoop`: a word count, a job of two steps, and one with a file sent along.
 
-python mrjob_jobs.py FLOTILLA HOST:PORT      the binary, and a node of a `flotilla dev`
+python mrjob_jobs.py FLOTILLA HOST:PORT      the binary, and a node of a cluster with a worker
 
 Started by mrjob with other arguments, this file is the job itself.
 """

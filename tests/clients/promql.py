@@ -22,7 +22,7 @@ from contextlib import contextmanager
 from typing import Any
 from urllib.parse import urlencode
 
-from harness import TIMEOUT_S, Sandbox, fetch, free_port, is_ok, request
+from harness import TIMEOUT_S, Sandbox, fetch, free_port, is_ok, request, security
 
 INTERVAL_S, SAMPLES = 15, 160
 # Samples lie between whole seconds, and queries run at whole seconds that are no multiple of a subquery's step.
@@ -322,6 +322,7 @@ def compare(flotilla: str, reference: str) -> None:
 
 def check_promtool(flotilla: str, reference: str) -> None:
     def run(kind: str, url: str, options: list[str], words: list[str]) -> list[str]:
+        url = url.replace("https://", f"https://any:{security.token()}@")
         command = ["promtool", "query", kind, *options, url, *words]
         printed = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, timeout=TIMEOUT_S).stdout
         return sorted(printed.strip().splitlines())

@@ -63,6 +63,7 @@ def main() -> None:
         return
     with Cluster(sys.argv[1], {"http": free_port(), "peer": free_port()}, size=1) as cluster:
         cluster.start_test_nodes()
+        cluster.log_in("metrics")
         files = cluster.command("metrics", "import", "--strict", *folders).count("created")
         assert cluster.command("metrics", "import", *folders) == "", "the second import has changed something"
         series = add_series(cluster, read_groups(cluster))

@@ -1,13 +1,13 @@
-// Redis clients for Node.js with their default settings: node redis.cjs PORT
+// Redis clients for Node.js with their default settings: node redis.cjs URL
 
 const assert = require("node:assert/strict");
 const { createClient } = require("redis");
 const IoRedis = require("ioredis");
 
-const port = Number(process.argv[2]);
+const url = process.argv[2];
 
 async function main() {
-  const redis = createClient({ url: `redis://127.0.0.1:${port}` });
+  const redis = createClient({ url });
   redis.on("error", (error) => assert.fail(error));
   await redis.connect();
   await redis.set("node-redis", "hello");
@@ -16,7 +16,7 @@ async function main() {
   assert.equal(await redis.hSet("hash", { a: "1", b: "2" }), 2);
   assert.deepEqual({ ...(await redis.hGetAll("hash")) }, { a: "1", b: "2" });
 
-  const ioredis = new IoRedis({ port, host: "127.0.0.1" });
+  const ioredis = new IoRedis(url);
   await ioredis.set("ioredis", "hello");
   assert.equal(await ioredis.get("ioredis"), "hello");
   const received = new Promise((resolve) => redis.duplicate().connect().then((subscriber) => subscriber.subscribe("news", resolve).then(() => ioredis.publish("news", "hi"))));

@@ -7,7 +7,7 @@ import socket
 import sys
 
 import redis
-from harness import Sandbox
+from harness import Sandbox, security
 
 
 def library(version):
@@ -42,7 +42,7 @@ def check_payloads(ours, theirs):
 
 
 def main(redis_server, *ports):
-    nodes = [redis.Redis("127.0.0.1", int(port), db=10) for port in ports]
+    nodes = [redis.Redis("127.0.0.1", int(port), db=10, **security.redis_py()) for port in ports]
     check_replacement_reaches_every_node(nodes)
     check_aborted_transaction_loads_nothing(nodes)
     assert nodes[0].eval("return server == redis", 0) == 1

@@ -18,7 +18,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 
 import redis
-from harness import TIMEOUT_S, Cluster, Sandbox, free_port, is_listening, wait_for
+from harness import TIMEOUT_S, Cluster, Sandbox, free_port, is_listening, security, wait_for
 
 PASSWORD = "the source's password"
 DAY_MS = 86_400_000
@@ -178,30 +178,30 @@ def relay(port, after_bytes, interrupt):
 
 def check_tls_and_failures(binary, program):
     with Cluster(binary, {name: free_port() for name in ["http", "peer", "redis"]}, size=1) as cluster:
-        subprocess.run(
-            [cluster.binary, "cert", cluster.folder / "certs", "n=127.0.0.1"], capture_output=True, check=True
-        )
-        authority, certificate, key = (
-            str(cluster.folder / f"certs/{name}.pem") for name in ["authority", "n", "n-key"]
-        )
-        tls = ["tls.mode=accept", f"tls.authority={authority}", f"tls.certificate={certificate}", f"tls.key={key}"]
-        cluster.start_test_nodes(tls, tokens="required")
+        cluster.start_test_nodes(always_secure=True)
+        cluster.log_in("redis")
+        folder = security.certificates(cluster.binary)
+        authority, certificate, key = (f"{folder}/{name}.pem" for name in ["authority", "node", "node-key"])
         source_port, target_port = free_port(), cluster.port_of("redis")
         tls = ["--tls-port", str(source_port), "--tls-cert-file", certificate, "--tls-key-file", key]
         server = cluster.start(program, "--port", "0", *tls, "--tls-auth-clients", "no", "--save", "")
         cluster.wait_until("both sides listen", lambda: is_listening(source_port) and is_listening(target_port))
         source = redis.Redis("127.0.0.1", source_port, ssl=True, ssl_ca_certs=authority)
-        target = redis.Redis("127.0.0.1", target_port, password=cluster.token_file.read_text().strip())
+        target = redis.Redis("127.0.0.1", target_port, **security.redis_py())
+        # Only its flags tell the command whom to trust.
+        environment = {"FLOTILLA_TOKEN": security.token()}
         both_flags = ("--source-ca-file", "--ca-file")
 
         def import_command(pattern, ports, trusted):
             urls = [f"rediss://127.0.0.1:{port}" for port in ports]
             command = [binary, "redis", "import", urls[0], "--to", urls[1], "--replace", "--match", pattern]
-            command += ["--token-file", cluster.token_file, "--timeout", f"{TIMEOUT_S}s"]
+            command += ["--timeout", f"{TIMEOUT_S}s"]
             return command + [word for flag in trusted for word in (flag, authority)]
 
         def run_import(pattern, ports=(source_port, target_port), trusted=both_flags, status=0):
-            ran = subprocess.run(import_command(pattern, ports, trusted), capture_output=True, text=True, check=False)
+            ran = subprocess.run(
+                import_command(pattern, ports, trusted), env=environment, capture_output=True, text=True, check=False
+            )
             assert ran.returncode == status, ran
             return ran
 
@@ -240,7 +240,7 @@ def check_tls_and_failures(binary, program):
             "--to",
             f"redis://127.0.0.1:{target_port}",
         ]
-        errors = subprocess.run(plain, capture_output=True, text=True, check=False).stderr
+        errors = subprocess.run(plain, env=environment, capture_output=True, text=True, check=False).stderr
         assert "the source at" in errors and "use rediss://" in errors, errors
 
         def outlive_key():
@@ -268,12 +268,23 @@ def main(binary, port, program):
         path = f"{sandbox.folder}/redis.sock"
         sandbox.start(program, "--port", "0", "--unixsocket", path, "--save", "", "--requirepass", PASSWORD)
         sandbox.wait_until("the source listens", lambda: socket.socket(socket.AF_UNIX).connect_ex(path) == 0)
-        source, target = redis.Redis(unix_socket_path=path, db=12, password=PASSWORD), redis.Redis(port=port, db=12)
+        source, target = (
+            redis.Redis(unix_socket_path=path, db=12, password=PASSWORD),
+            redis.Redis(port=port, db=12, **security.redis_py()),
+        )
         for db in [12, 13]:
-            redis.Redis(port=port, db=db).flushdb()
+            redis.Redis(port=port, db=db, **security.redis_py()).flushdb()
 
         def run_import(*options, status=0):
-            command = [binary, "redis", "import", f"unix://{path}", "--to", f"redis://127.0.0.1:{port}", *options]
+            command = [
+                binary,
+                "redis",
+                "import",
+                f"unix://{path}",
+                "--to",
+                f"{security.scheme('redis')}://127.0.0.1:{port}",
+                *options,
+            ]
             ran = subprocess.run(
                 command, env={**os.environ, "REDISCLI_AUTH": PASSWORD}, capture_output=True, text=True, check=False
             )

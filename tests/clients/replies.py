@@ -11,16 +11,15 @@ import subprocess
 import sys
 from pathlib import Path
 
-from harness import TIMEOUT_S, Sandbox
+from harness import TIMEOUT_S, Sandbox, security
 
 END = "end of the line"
 
 
 class Connection:
-    def __init__(self, family, address):
-        self.socket = socket.socket(family)
+    def __init__(self, connection):
+        self.socket = connection
         self.socket.settimeout(TIMEOUT_S)
-        self.socket.connect(address)
         self.reader = self.socket.makefile("r", encoding="latin-1", newline="\r\n")
 
     def read(self):
@@ -38,7 +37,7 @@ class Connection:
     def call(self, line):
         """All replies to a line of commands, with those that were pushed."""
         for command in [*line.split(" ; "), f"PING '{END}'"]:
-            words = shlex.split(command.replace("<LF>", "\n"))
+            words = shlex.split(command.replace("<LF>", "\n").replace("<PASSWORD>", security.token() or "x"))
             self.socket.sendall((f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)).encode())
         replies = []
         while END not in repr(reply := self.read()):
@@ -66,7 +65,7 @@ COMPARISONS = {"any-order:": in_any_order, "types:": types, "outer-type:": outer
 
 
 def differences(ours, theirs, protocol, lines):
-    for line in [f"types: HELLO {protocol}", "SELECT 10", "FLUSHDB", *lines]:
+    for line in ["AUTH default <PASSWORD>", f"types: HELLO {protocol}", "SELECT 10", "FLUSHDB", *lines]:
         prefix, _, rest = line.partition(" ")
         compared, commands = (COMPARISONS[prefix], rest) if prefix in COMPARISONS else (lambda reply: reply, line)
         got, expected = compared(ours.call(commands)), compared(theirs.call(commands))
@@ -79,9 +78,10 @@ def main(port, redis_server):
     lines = [line for line in text.splitlines() if line and not line.startswith("#")]
     with Sandbox() as sandbox:
         path = f"{sandbox.folder}/redis.sock"
-        sandbox.start(redis_server, "--port", "0", "--unixsocket", path, "--dir", sandbox.folder, cwd=None)
+        sandbox.start(redis_server, "--port", "0", "--unixsocket", path, "--dir", sandbox.folder, "--requirepass", security.token() or "", cwd=None)
         sandbox.wait_until("redis-server listens", lambda: socket.socket(socket.AF_UNIX).connect_ex(path) == 0)
-        ours, theirs = Connection(socket.AF_INET, ("127.0.0.1", port)), Connection(socket.AF_UNIX, path)
+        ours, theirs = Connection(security.connect("127.0.0.1", port)), Connection(socket.socket(socket.AF_UNIX))
+        theirs.socket.connect(path)
         found = [each for protocol in [2, 3] for each in differences(ours, theirs, protocol, lines)]
     _, [(_, names)] = ours.call("COMMAND LIST")
     commands = [command.split() for line in lines for command in line.split(" ; ")]

@@ -9,14 +9,17 @@ from __future__ import annotations
 
 import base64
 import json
+import os
 import subprocess
 import sys
 import time
 from typing import Any
 from urllib.parse import urlencode
 
-from harness import Sandbox, fetch, free_port, installed, is_ok, request, wait_for
+from harness import Sandbox, fetch, free_port, installed, is_ok, request, security, wait_for
 
+# Rules and targets make nodes send requests, so only an admin may change them.
+ADMIN_TOKEN = os.environ.get("ADMIN_TOKEN")
 PASSWORD = "p@ss:/word"
 PASSWORD_BCRYPT = "$2y$04$sXlj1rdCidwo43s4jD7w7eUPxtpGob9dSOuxtysUS/2fnTUqNmcRS"
 CREDENTIALS = {"Authorization": "Basic " + base64.b64encode(f"ann:{PASSWORD}".encode()).decode()}
@@ -69,7 +72,7 @@ def host_rules(*extra: dict[str, Any]) -> dict[str, Any]:
 class RuleTest:
     def __init__(self, sandbox: Sandbox, binary: str, node: str) -> None:
         self.sandbox, self.binary, self.node = sandbox, binary, node
-        self.api = f"http://{node}/v1/metrics"
+        self.api = f"{security.scheme()}://{node}/v1/metrics"
         self.alertmanagers = [f"127.0.0.1:{free_port()}" for _ in range(2)]
         self.prometheus = f"127.0.0.1:{free_port()}"
 
@@ -79,15 +82,18 @@ class RuleTest:
 
     def command(self, *words: str, status: int = 0) -> str:
         line = [self.binary, "metrics", "--nodes", self.node, *words]
-        done = subprocess.run(line, capture_output=True, text=True, cwd=self.sandbox.folder, check=False)
+        login = {"FLOTILLA_TOKEN": ADMIN_TOKEN} if ADMIN_TOKEN and words[0] != "silence" else {}
+        done = subprocess.run(
+            line, env=os.environ | login, capture_output=True, text=True, cwd=self.sandbox.folder, check=False
+        )
         assert done.returncode == status, f"{words}: {done.stdout}{done.stderr}"
         return done.stdout + done.stderr
 
     def import_config(self, *flags: str, status: int = 0) -> str:
         return self.command("import", "prometheus.yml", "--root", ".", *flags, status=status)
 
-    def get(self, path: str) -> Any:
-        return json.loads(fetch("GET", self.api + path))
+    def get(self, path: str, token: str | None = None) -> Any:
+        return json.loads(fetch("GET", self.api + path, headers=security.bearer(token)))
 
     def set_load(self, **loads: int) -> None:
         lines = "".join(f'{PREFIX}load{{host="{host}"}} {load}\n' for host, load in loads.items())
@@ -234,7 +240,7 @@ class RuleTest:
         now = str(time.time_ns())
         streams = [{"stream": {"job": PREFIX, "host": host}, "values": [[now, line]]} for host, line in lines.items()]
         body, headers = json.dumps({"streams": streams}).encode(), {"Content-Type": "application/json"}
-        fetch("POST", f"http://{self.node}/v1/logs/loki/api/v1/push", body, headers)
+        fetch("POST", f"{security.scheme()}://{self.node}/v1/logs/loki/api/v1/push", body, headers)
         for name in ("Panics", "panics"):
             self.until_received(name, "a")
         wait_for(
@@ -251,7 +257,7 @@ class RuleTest:
         self.write("prometheus.yml", {"global": {}})
         assert "nothing was changed" in self.import_config(status=1)
         assert f"target {PREFIX}job: deleted" in self.import_config("--external-url=", "--force")
-        assert (self.get("/alerting"), self.get("/imports")) == ({"alertmanagers": []}, {"imports": {}})
+        assert (self.get("/alerting"), self.get("/imports", ADMIN_TOKEN)) == ({"alertmanagers": []}, {"imports": {}})
         wait_for(
             "the series are stale",
             lambda: not self.hosts_of(f'{{__name__=~"ALERTS.*|{PREFIX}(busy|panics)", host!=""}}'),

@@ -12,7 +12,7 @@ import sys
 import boto3
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
-from harness import Cluster, fetch, wait_for
+from harness import Cluster, security, wait_for
 
 FIRST_PORT = 9640
 BUCKET = "backups"
@@ -100,10 +100,17 @@ class Operator:
     def __init__(self, cluster, store):
         self.cluster = cluster
         self.variables = {**store.variables, "FLOTILLA_NODES": cluster.address("http")}
+        self.backup_login = {}
+        if security.authority():
+            self.variables |= {"FLOTILLA_CA_FILE": security.authority(), "FLOTILLA_TOKEN": cluster.admin_token()}
+            self.backup_login = {
+                "FLOTILLA_TOKEN": cluster.command("token", "create", "backup", "--role=backup").strip()
+            }
 
     def start(self, *words, **variables):
         pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
-        environment = self.variables | variables
+        login = self.backup_login if words[0] == "backup" and words[1] != "schedule" else {}
+        environment = self.variables | login | variables
         return self.cluster.start(self.cluster.binary, *words, env=environment, **pipes).popen
 
     def run(self, *words, code=0, **variables):
@@ -226,7 +233,7 @@ def check_schedule(old, new):
     def first_scheduled_backup(operator):
         operator.run("backup", "schedule", "set", "s3://backups/auto", "--every=366d", "--keep=1", "--without-files")
         wait_for("the node has taken a backup", lambda: operator.json("backup", "schedule")["due_in_ms"])
-        metrics = fetch("GET", operator.cluster.url("/metrics")).decode()
+        metrics = operator.cluster.inspect("/metrics").decode()
         assert float(metrics.split("\nflotilla_backup_age_seconds ")[1].split()[0]) >= 0
         return operator.json("status")["backups"]["last_good"]
 

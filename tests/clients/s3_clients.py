@@ -2,8 +2,8 @@
 
 python s3_clients.py FLOTILLA [--port PORT] [CHECK...]
 
-aws, s3cmd, rclone, restic and node come from PATH, and so does MinIO's mc, whose check runs only if it is named. The S3 ports
-accept both plaintext and TLS, because clients choose other body encodings over TLS.
+aws, s3cmd, rclone, restic and node come from PATH, and so does MinIO's mc, whose check runs only if it is named. Clients choose
+other body encodings without TLS, so boto3 and restic also go through a tunnel.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ import http.client
 import io
 import json
 import os
-import socket
 import subprocess
 import sys
 import traceback
@@ -33,7 +32,7 @@ import minio
 import urllib3
 from botocore.config import Config
 from botocore.exceptions import ClientError
-from harness import S3Key, retry
+from harness import S3Key, retry, security, tls_tunnel
 
 REGION = "us-east-1"
 # Only ends a hung test.
@@ -45,21 +44,20 @@ WEB = urllib3.PoolManager(retries=False, timeout=TIMEOUT_S)
 
 
 class Cluster(harness.Cluster):
-    """Three nodes, a tree of files to upload, and a key that may write everything."""
+    """Three nodes, a tree of files to upload, and a key that may write to every bucket."""
 
     def __init__(self, binary: str, port: int) -> None:
         super().__init__(binary, {"http": port, "peer": port + 10, "s3": port + 20})
-        self.tree, self.endpoint = self.folder / "tree", f"http://{self.address('s3')}"
+        self.tree = self.folder / "tree"
 
     def set_up(self) -> None:
         # Some clients run in this process.
         environment = self.client_environment()
         os.environ.clear()
         os.environ.update(environment, LANG="C.UTF-8", AWS_DEFAULT_REGION=REGION)
-        self.run(self.binary, "cert", "certs", "n=127.0.0.1")
-        tls = ["tls.mode=accept", "tls.authority=certs/authority.pem", "tls.certificate=certs/n.pem", "tls.key=certs/n-key.pem"]
-        self.start_test_nodes([*tls, "services.s3.lock_folders=backups/restic/locks/"], tokens="required")
-        self.key = self.issue_key("create", "everything", "--role", "write")
+        self.start_test_nodes(["services.s3.lock_folders=backups/restic/locks/"], tokens="required")
+        self.endpoint, self.plain_endpoint = self.origin("s3"), f"http://127.0.0.1:{tls_tunnel(self.port_of('s3'))}"
+        self.key = self.issue_key("create", "everything", "--role", "write", "--service", "s3")
         for name, data in {"empty": b"", "large": LARGE, "medium": LARGE[:200_000], **{name: name.encode() for name in ODD_NAMES}}.items():
             (self.tree / name).parent.mkdir(parents=True, exist_ok=True)
             (self.tree / name).write_bytes(data)
@@ -76,14 +74,13 @@ class Cluster(harness.Cluster):
         """Runs `flotilla token create` or `rotate`, and waits until all nodes accept the key."""
         key = self.s3_key(*arguments)
         for address in self.addresses("s3"):
-            retry(self.boto(key, f"http://{address}").list_buckets, Exception)
+            retry(self.boto(key, f"{security.scheme()}://{address}").list_buckets, Exception)
         return key
 
     def boto(self, key: S3Key | None = None, url: str | None = None, **config: Any) -> Any:
         key = key or self.key
         session = boto3.Session(key.id, key.secret, region_name=REGION)
-        authority = str(self.folder / "certs/authority.pem")
-        return session.client("s3", endpoint_url=url or self.endpoint, verify=authority, config=Config(**config))
+        return session.client("s3", endpoint_url=url or self.endpoint, verify=security.authority(), config=Config(**config))
 
     def assert_same_tree(self, copy: str) -> None:
         def names(root: Path) -> list[str]:
@@ -110,7 +107,7 @@ def assert_serves(url: str, data: bytes) -> None:
 
 def check_boto3(cluster: Cluster) -> None:
     """Over TLS, boto3 sends unsigned chunks with a checksum in a trailer."""
-    plain, secure = cluster.boto(), cluster.boto(url=f"https://{cluster.address('s3', 2)}")
+    plain, secure = cluster.boto(url=cluster.plain_endpoint), cluster.boto(url=cluster.origin("s3", 2))
     plain.create_bucket(Bucket="boto")
     for writer, reader in (plain, secure), (secure, plain):
         for algorithm in "CRC32", "SHA1", "SHA256":
@@ -222,7 +219,7 @@ def check_rotation(cluster: Cluster) -> None:
     new = cluster.boto(cluster.issue_key("rotate", "rotated", "--keep", "1h"))
     old.create_bucket(Bucket="rotation")
     url = urllib.parse.urlsplit(new.generate_presigned_url("put_object", {"Bucket": "rotation", "Key": "cut"}))
-    with socket.create_connection(("127.0.0.1", url.port or 0), TIMEOUT_S) as upload:
+    with security.connect("127.0.0.1", url.port or 0, TIMEOUT_S) as upload:
         headers = f"host: {url.netloc}\r\nexpect: 100-continue\r\ncontent-length: 9\r\n"
         upload.sendall(f"PUT {url.path}?{url.query} HTTP/1.1\r\n{headers}\r\n".encode())
         assert upload.recv(1024).startswith(b"HTTP/1.1 100")
@@ -269,7 +266,9 @@ def check_aws(cluster: Cluster) -> None:
 def check_s3cmd(cluster: Cluster) -> None:
     def s3cmd(*arguments: str) -> str:
         address = cluster.address("s3", 2)
-        return cluster.run_with_key("s3cmd", "--no-ssl", f"--host={address}", f"--host-bucket={address}", f"--region={REGION}", *arguments)
+        (cluster.folder / ".s3cfg").write_text(f"[default]\nsignurl_use_https = {bool(security.authority())}\n")
+        tls = f"--ca-certs={security.authority()}" if security.authority() else "--no-ssl"
+        return cluster.run_with_key("s3cmd", tls, f"--access_key={cluster.key.id}", f"--secret_key={cluster.key.secret}", f"--host={address}", f"--host-bucket={address}", f"--region={REGION}", *arguments)
 
     s3cmd("mb", "s3://s3cmd")
     s3cmd("sync", "tree/", "s3://s3cmd")
@@ -282,7 +281,7 @@ def check_s3cmd(cluster: Cluster) -> None:
 
 def check_rclone(cluster: Cluster) -> None:
     def rclone(*arguments: str) -> str:
-        remote = {"TYPE": "s3", "PROVIDER": "Other", "ENDPOINT": f"http://{cluster.address('s3', 3)}", "REGION": REGION}
+        remote = {"TYPE": "s3", "PROVIDER": "Other", "ENDPOINT": cluster.origin("s3", 3), "REGION": REGION}
         remote |= {"ACCESS_KEY_ID": cluster.key.id, "SECRET_ACCESS_KEY": cluster.key.secret}
         return cluster.run("rclone", "--retries=1", *arguments, **{f"RCLONE_CONFIG_S_{name}": value for name, value in remote.items()})
 
@@ -298,12 +297,12 @@ def check_rclone(cluster: Cluster) -> None:
 def check_restic(cluster: Cluster) -> None:
     """Without TLS, restic signs each chunk of a body."""
     for arguments in "init", "backup tree", "check --read-data", "restore latest --target restic-copy", "forget --prune latest":
-        cluster.run_with_key("restic", "--repo", f"s3:{cluster.endpoint}/restic", *arguments.split(), RESTIC_PASSWORD="test")
+        cluster.run_with_key("restic", "--repo", f"s3:{cluster.plain_endpoint}/restic", *arguments.split(), RESTIC_PASSWORD="test")
     cluster.assert_same_tree("restic-copy/tree")
 
 
 def check_minio_python(cluster: Cluster) -> None:
-    client = minio.Minio(cluster.address("s3", 2), access_key=cluster.key.id, secret_key=cluster.key.secret, secure=False, region=REGION)
+    client = minio.Minio(cluster.address("s3", 2), access_key=cluster.key.id, secret_key=cluster.key.secret, secure=bool(security.authority()), region=REGION)
     client.make_bucket("minio-python")
     for name in ["large", "empty", *ODD_NAMES]:
         client.fput_object("minio-python", name, str(cluster.tree / name))
@@ -371,7 +370,7 @@ def check_minio_node(cluster: Cluster) -> None:
 
 def check_mc(cluster: Cluster) -> None:
     def mc(*arguments: str) -> str:
-        alias = f"http://{cluster.key.id}:{cluster.key.secret}@{cluster.address('s3', 1)}"
+        alias = f"{security.scheme()}://{cluster.key.id}:{cluster.key.secret}@{cluster.address('s3', 1)}"
         return cluster.run("mc", "--json", *arguments, MC_HOST_s=alias, MC_REGION=REGION)
 
     mc("mb", "s/minio-mc")

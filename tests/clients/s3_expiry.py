@@ -45,10 +45,13 @@ class Application:
     """Writes through random nodes, and remembers what must remain."""
 
     def __init__(self, cluster: Cluster) -> None:
-        session = boto3.Session("any", "any", region_name="us-east-1")
+        key = (
+            cluster.s3_key("create", "app", "--role=write", "--service=s3") if cluster.admin_token() else ("any", "any")
+        )
+        session = boto3.Session(*key, region_name="us-east-1")
         config = Config(retries={"total_max_attempts": 1})
         self.clients = [
-            session.client("s3", endpoint_url=f"http://{at}", config=config) for at in cluster.addresses("s3")
+            session.client("s3", endpoint_url=cluster.origin("s3", node), config=config) for node in cluster.ids
         ]
         self.finals: dict[str, set[str]] = {bucket: set() for bucket in BUCKETS}
         self.stopping = Event()

@@ -6,8 +6,9 @@ const { Client } = require('minio');
 const [endPoint, port] = process.argv[2].split(':');
 const names = JSON.parse(process.argv[3]);
 const { AWS_ACCESS_KEY_ID: accessKey, AWS_SECRET_ACCESS_KEY: secretKey, AWS_DEFAULT_REGION: region } = process.env;
+const useSSL = Boolean(process.env.FLOTILLA_CA_FILE);
 // The default part size is 64 MiB, which the files do not reach.
-const client = new Client({ endPoint, port: Number(port), useSSL: false, accessKey, secretKey, region, partSize: 8 << 20 });
+const client = new Client({ endPoint, port: Number(port), useSSL, accessKey, secretKey, region, partSize: 8 << 20 });
 const bucket = 'minio-node';
 
 async function main() {

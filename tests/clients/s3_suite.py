@@ -17,7 +17,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from harness import Cluster, is_listening
+from harness import Cluster, is_listening, security
 from left_out import expect_failures, leave_out
 
 COMMIT = "8f0ae7b404a3a2fcf7038bf1e6bf29544fe9b6a3"
@@ -56,7 +56,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def write_configuration(cluster: Cluster) -> Path:
     """Writes the suite's configuration. It demands a section for each of its users, also those of tests that do not run."""
     configuration = configparser.RawConfigParser()
-    configuration["DEFAULT"] = {"host": "127.0.0.1", "port": str(cluster.port_of("s3")), "is_secure": "False"}
+    configuration["DEFAULT"] = {"host": "127.0.0.1", "port": str(cluster.port_of("s3")), "is_secure": str(bool(security.authority())), "ssl_verify": "True"}
     configuration["fixtures"] = {"bucket prefix": "suite-{random}-"}
     for section in ("s3 main", "s3 alt", "s3 tenant", "iam", "iam root", "iam alt root"):
         key = cluster.s3_key("create", section.replace(" ", "-"), "--role", "write", "--service", "s3")
@@ -91,7 +91,7 @@ def main() -> int:
         cluster.start_test_nodes([f"services.s3.lifecycle_day_ms={DAY_S * 1000}"], tokens="required")
         cluster.wait_until("the S3 port is open", lambda: is_listening(ports["s3"]))
         environment = cluster.client_environment() | {"S3TEST_CONF": str(write_configuration(cluster)), "PYTHONPATH": str(HERE)}
-        environment |= {"AWS_ENDPOINT_URL": f"http://{cluster.address('s3')}", "AWS_DEFAULT_REGION": "us-east-1"}
+        environment |= {"AWS_ENDPOINT_URL": cluster.origin("s3"), "AWS_DEFAULT_REGION": "us-east-1"}
         command = [sys.executable, "-m", "pytest", "--quiet", "--tb=short", "--timeout=300", "-W", "ignore"]
         if os.environ.get("FLOTILLA_FULL_ROUNDS") != "1":
             command += ["-m", "not lifecycle_expiration"]

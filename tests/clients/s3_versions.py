@@ -13,22 +13,20 @@ import subprocess
 from typing import Any
 
 import boto3
-from harness import Cluster, retry
+from harness import Cluster, retry, security
 from s3_clients import REGION, TIMEOUT_S, WEB, refused
 
 
 def connect(cluster: Cluster, name: str, *grant: str) -> Any:
     key = cluster.s3_key("create", name, *grant)
-    s3 = boto3.Session(key.id, key.secret, region_name=REGION).client(
-        "s3", endpoint_url=f"http://{cluster.address('s3')}"
-    )
+    s3 = boto3.Session(key.id, key.secret, region_name=REGION).client("s3", endpoint_url=cluster.origin("s3"))
     retry(s3.list_buckets, Exception)
     return s3
 
 
 def send(cluster: Cluster, line: str, body: bytes | None = None, headers: dict[str, str] | None = None) -> bytes:
     method, path = line.split()
-    token = {"Authorization": f"Bearer {cluster.token_file.read_text().strip()}"}
+    token = security.bearer(security.token() or cluster.admin_token())
     response = WEB.request(method, cluster.url(f"/v1/files/{path}"), body=body, headers=token | (headers or {}))
     assert response.status < 300, (line, response.status, response.data)
     return response.data
@@ -136,7 +134,8 @@ def main() -> None:
         os.environ.clear()
         os.environ.update(environment)
         cluster.start_test_nodes(["services.tftp.writable=true", "access.public=tftp"], tokens="required")
-        s3 = connect(cluster, "everything", "--role", "write")
+        cluster.log_in("files")
+        s3 = connect(cluster, "everything", "--role", "write", "--service", "s3")
         for check in check_interfaces, check_markers_and_pages, check_limited_keys:
             check(cluster, s3)
             print(f"{check.__name__.removeprefix('check_')}: ok", flush=True)

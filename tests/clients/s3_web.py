@@ -28,7 +28,7 @@ def expect(cluster: Cluster, status: int, *lines: str) -> None:
     """Sends requests such as `GET /bucket/key` as a foreign page would."""
     for line in lines:
         method, path = line.split()
-        response = WEB.request(method, f"http://{cluster.address('s3', 2)}{path}", headers=FOREIGN_PAGE)
+        response = WEB.request(method, cluster.origin("s3", 2) + path, headers=FOREIGN_PAGE)
         assert response.status == status, (line, response.status, response.data)
         assert status == 200 or method == "HEAD" or b"<Error><Code>" in response.data, (line, response.data)
         assert "x-amz-acl" not in response.headers

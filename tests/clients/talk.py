@@ -13,6 +13,7 @@ import struct
 import sys
 
 import websockets
+from harness import security
 
 HTTP = sys.argv[1].split(",")
 LINES = sys.argv[2].split(",")
@@ -22,7 +23,7 @@ EACH = 5
 
 async def by_socket(name: str, node: str) -> list[str]:
     """Sends five messages, and returns all messages received."""
-    async with websockets.connect(f"ws://{node}/v1/chat/socket", proxy=None) as socket:
+    async with websockets.connect(f"{security.scheme('ws')}://{node}/v1/chat/socket", additional_headers=security.bearer(), proxy=None) as socket:
         await socket.send(json.dumps({"do": "hello", "nick": name}))
         assert json.loads(await socket.recv())["welcome"] == name
         await socket.send(json.dumps({"do": "join", "room": "suite", "after": 0}))
@@ -41,8 +42,8 @@ async def by_socket(name: str, node: str) -> list[str]:
 async def by_lines(name: str, address: str) -> list[str]:
     """The same over the line protocol, as with `nc`."""
     host, port = address.split(":")
-    reader, writer = await asyncio.open_connection(host, int(port))
-    writer.write(f"{name}\n/join suite\n".encode())
+    reader, writer = await asyncio.open_connection(host, int(port), ssl=security.context())
+    writer.write(security.auth_line() + f"{name}\n/join suite\n".encode())
     seen: dict[int, str] = {}
     is_in = False
     while len(seen) < PEOPLE * EACH:
@@ -92,11 +93,12 @@ TEXT, BINARY, CLOSE, PING, PONG, MORE = 1, 2, 8, 9, 10, 0
 async def exchange(frames: bytes) -> list[tuple[int, bytes]]:
     """Sends frames, and returns the node's replies up to its first message or the end of the connection."""
     host, port = HTTP[0].split(":")
-    reader, writer = await asyncio.open_connection(host, int(port))
+    reader, writer = await asyncio.open_connection(host, int(port), ssl=security.context())
     key = base64.b64encode(os.urandom(16)).decode()
+    login = "".join(f"{name}: {value}\r\n" for name, value in security.bearer().items())
     writer.write(
         f"GET /v1/chat/socket HTTP/1.1\r\nhost: {HTTP[0]}\r\nupgrade: websocket\r\nconnection: Upgrade\r\n"
-        f"sec-websocket-key: {key}\r\nsec-websocket-version: 13\r\n\r\n".encode()
+        f"{login}sec-websocket-key: {key}\r\nsec-websocket-version: 13\r\n\r\n".encode()
     )
     head = await reader.readuntil(b"\r\n\r\n")
     assert b" 101 " in head.split(b"\r\n")[0], head

@@ -6,7 +6,9 @@ const { Readable } = require("node:stream");
 const { test } = require("node:test");
 const tus = require("tus-js-client");
 
-const [first, second] = process.argv.slice(2).map((address) => `http://${address}/v1/files`);
+const { FLOTILLA_CA_FILE, FLOTILLA_TOKEN } = process.env;
+const headers = FLOTILLA_TOKEN ? { Authorization: `Bearer ${FLOTILLA_TOKEN}` } : {};
+const [first, second] = process.argv.slice(2).map((address) => `${FLOTILLA_CA_FILE ? "https" : "http"}://${address}/v1/files`);
 const endpoint = `${first}/-/tus`;
 const MIB = 1 << 20;
 const data = randomBytes(9 * MIB + 17);
@@ -14,13 +16,13 @@ const data = randomBytes(9 * MIB + 17);
 // Resolves with the finished upload. It retries nothing, so that every error shows.
 function upload(source, options) {
   return new Promise((resolve, reject) => {
-    const started = new tus.Upload(source, { endpoint, retryDelays: null, onError: reject, onSuccess: () => resolve(started), ...options });
+    const started = new tus.Upload(source, { endpoint, headers, retryDelays: null, onError: reject, onSuccess: () => resolve(started), ...options });
     started.start();
   });
 }
 
 async function assertStored(path, expected) {
-  const response = await fetch(`${second}/${path}`);
+  const response = await fetch(`${second}/${path}`, { headers });
   assert.equal(response.status, 200);
   assert(expected.equals(Buffer.from(await response.arrayBuffer())), `${path} has other bytes`);
   return response;
@@ -56,14 +58,14 @@ test("uploads a stream of unknown length", async () => {
 function abortedUpload(path) {
   return new Promise((resolve, reject) => {
     const onProgress = (sent) => sent > 4 * MIB && started.abort().then(() => resolve(started.url));
-    const started = new tus.Upload(data, { endpoint, chunkSize: 4 * MIB, metadata: { path }, onProgress, onError: reject });
+    const started = new tus.Upload(data, { endpoint, headers, chunkSize: 4 * MIB, metadata: { path }, onProgress, onError: reject });
     started.start();
   });
 }
 
 test("resumes an aborted upload at another node", async () => {
   const uploadUrl = (await abortedUpload("tus-js/resumed")).replace(first, second);
-  assert.equal((await fetch(`${second}/tus-js/resumed`)).status, 404);
+  assert.equal((await fetch(`${second}/tus-js/resumed`, { headers })).status, 404);
   const offsets = [];
   const onBeforeRequest = (request) => request.getMethod() === "PATCH" && offsets.push(Number(request.getHeader("Upload-Offset")));
   // The aborted request may store its bytes after the HEAD, which costs one 409.
@@ -74,6 +76,6 @@ test("resumes an aborted upload at another node", async () => {
 
 test("terminates an upload", async () => {
   const url = await abortedUpload("tus-js/terminated");
-  await tus.Upload.terminate(url);
-  assert.equal((await fetch(url, { method: "HEAD", headers: { "Tus-Resumable": "1.0.0" } })).status, 404);
+  await tus.Upload.terminate(url, { headers });
+  assert.equal((await fetch(url, { method: "HEAD", headers: { ...headers, "Tus-Resumable": "1.0.0" } })).status, 404);
 });

@@ -16,7 +16,7 @@ import sys
 from collections import Counter
 from pathlib import Path
 
-from harness import Cluster, is_listening
+from harness import Cluster, is_listening, tls_tunnel
 
 VERSION = "7.2.7"
 HERE = Path(__file__).resolve().parent
@@ -74,9 +74,9 @@ def main() -> int:
     for file in arguments.files:
         # No file sees the settings that another has left.
         with Cluster(arguments.binary, ports, arguments.nodes) as cluster:
-            cluster.start_test_nodes()
+            cluster.start_test_nodes(["access.public=redis"])
             cluster.wait_until("the Redis port is open", lambda: is_listening(ports["redis"]))
-            counts, problems = run_file(checkout, ports["redis"], file)
+            counts, problems = run_file(checkout, tls_tunnel(ports["redis"]), file)
         print(*problems, f"valkey: {file}: {summary(counts)}", sep="\n", flush=True)
         total += counts
         unexpected += len(problems)

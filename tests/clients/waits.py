@@ -11,13 +11,17 @@ import threading
 import time
 
 import redis
-from harness import wait_for
+from harness import security, wait_for
 
 port = int(sys.argv[1])
 
 
 def caller() -> redis.Redis:
-    return redis.Redis(port=port, db=8, decode_responses=True)
+    return redis.Redis(port=port, db=8, decode_responses=True, **security.redis_py())
+
+
+def connect() -> redis.Connection:
+    return redis.ConnectionPool.from_url(security.redis_url(port, 8), decode_responses=True, socket_timeout=120).make_connection()
 
 
 def pops_lose_nothing() -> None:
@@ -64,7 +68,7 @@ def idle_consumers_are_idle() -> None:
 
 def block(command: str) -> redis.Connection:
     """Sends a command that blocks, and returns its connection once the server lists it as blocked."""
-    connection, observer = redis.Connection(port=port, db=8, decode_responses=True, socket_timeout=120), caller()
+    connection, observer = connect(), caller()
     connection.send_command("CLIENT ID")
     client_id = str(connection.read_response())
     connection.send_command(*command.split())
@@ -102,7 +106,7 @@ def wrong_types_do_not_end_a_wait() -> None:
         other.set("a", "text")
         if fill.split()[1] == "a":
             assert not waiters[0].can_read(0.2), command
-            late = redis.Connection(port=port, db=8, socket_timeout=120)
+            late = connect()
             late.send_command(*command.split())
             assert fails(late, "WRONGTYPE"), f"{command} is refused when it arrives, also behind others"
             other.delete("a")

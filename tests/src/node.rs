@@ -10,13 +10,14 @@ use std::process::ExitStatus;
 pub struct Node {
     id: u64,
     http: String,
+    token: Option<String>,
     process: Process,
 }
 
 impl Node {
     /// A node that is not started yet. `args` follow `flotilla server`; the log is added to `log`.
     pub fn new(id: u64, args: Vec<String>, http: String, log: PathBuf) -> Self {
-        Self { id, http, process: Process::new(Program::default(), "server", args, log) }
+        Self { id, http, token: None, process: Process::new(Program::default(), "server", args, log) }
     }
 
     /// The same node, run by `program`.
@@ -131,9 +132,15 @@ impl Node {
         status.unwrap_or_else(|| panic!("n{} was not running, or has not ended in time", self.id))
     }
 
+    /// Sends `token` with the requests for this node's status.
+    pub fn inspect_with(&mut self, token: &str) {
+        self.token = Some(token.to_owned());
+    }
+
     /// What `GET path` answers as JSON with status 200; `None` for anything else.
     pub async fn get_json(&self, path: &str) -> Option<Value> {
-        get_json(&self.http, path).await
+        let login = self.token.as_ref().map(|token| format!("any:{token}@")).unwrap_or_default();
+        get_json(&format!("{login}{}", self.http), path).await
     }
 
     /// The status of its replica of `group`, if it answers and has one.

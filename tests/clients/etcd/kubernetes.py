@@ -38,14 +38,14 @@ class ApiError(OSError):
 class ApiServer:
     def __init__(self, sandbox, *storage_flags):
         self.sandbox, self.port = sandbox, harness.free_port()
-        self.trust = ssl.create_default_context(cafile=sandbox.folder / "nodes/authority.pem")
+        self.trust = ssl.create_default_context(cafile=sandbox.folder / "api/authority.pem")
         (sandbox.folder / "tokens.csv").write_text("secret,admin,1,system:masters\n")
         settings = {
             "bind-address": "127.0.0.1",
             "advertise-address": "127.0.0.1",
             "secure-port": self.port,
-            "tls-cert-file": "nodes/own.pem",
-            "tls-private-key-file": "nodes/own-key.pem",
+            "tls-cert-file": "api/own.pem",
+            "tls-private-key-file": "api/own-key.pem",
             "token-auth-file": "tokens.csv",
             "authorization-mode": "RBAC",
             "endpoint-reconciler-type": "none",
@@ -69,7 +69,7 @@ class ApiServer:
             "contexts": [{"name": "it", "context": {"cluster": "it", "user": "it"}}],
             "current-context": "it",
         }
-        config["clusters"][0]["cluster"]["certificate-authority"] = "nodes/authority.pem"
+        config["clusters"][0]["cluster"]["certificate-authority"] = "api/authority.pem"
         (self.sandbox.folder / "kubeconfig").write_text(json.dumps(config))
         # A slow machine must not cost them their leases, upon which they exit.
         flags = ["--kubeconfig=kubeconfig", "--secure-port=0", "--leader-elect-lease-duration=120s"]
@@ -155,27 +155,22 @@ def version(item):
 
 
 class EtcdNodes(harness.RelayedCluster):
-    """The relay needs plain peer traffic, so only the clients use TLS."""
+    """The API server cannot send a token, so it logs in with a certificate."""
 
     def __init__(self):
         super().__init__(BINARY, {"http": 9830, "peer": 9831, "etcd": 9833})
-        names = ",".join(["own=127.0.0.1", *map(self.host, self.ids)])
-        for folder in ("nodes", "clients"):
-            subprocess.run([BINARY, "cert", self.folder / folder, names], check=True, capture_output=True)
+        for folder in ("api", "clients"):
+            subprocess.run([BINARY, "cert", self.folder / folder, "own=127.0.0.1"], check=True, capture_output=True)
 
     def node_settings(self, node):
         return super().node_settings(node) | {
             "services.etcd.listen": f"{self.address('etcd', node)},events={self.host(node)}:{EVENTS_PORT}",
             "services.etcd.client_authority": "clients/authority.pem",
-            "tls.mode": "accept",
-            "tls.certificate": "nodes/own.pem",
-            "tls.key": "nodes/own-key.pem",
-            "tls.authority": "nodes/authority.pem",
         }
 
     def start_api_server(self, has_event_tree=False):
         servers = [f"https://{address}" for address in self.addresses("etcd")]
-        settings = {"etcd-servers": ",".join(servers), "etcd-cafile": "nodes/authority.pem"}
+        settings = {"etcd-servers": ",".join(servers), "etcd-cafile": harness.security.authority()}
         settings |= {"etcd-certfile": "clients/own.pem", "etcd-keyfile": "clients/own-key.pem"}
         if has_event_tree:
             events = ";".join(f"https://{self.host(node)}:{EVENTS_PORT}" for node in self.ids)
@@ -183,11 +178,11 @@ class EtcdNodes(harness.RelayedCluster):
         return ApiServer(self, *to_flags(settings))
 
     def tree(self, name):
-        return json.loads(harness.retry(lambda: harness.fetch("GET", self.url(f"/v1/trees/{name}"))))
+        return json.loads(harness.retry(lambda: self.inspect(f"/v1/trees/{name}")))
 
     def leader(self):
         def find():
-            groups = json.loads(harness.retry(lambda: harness.fetch("GET", self.url("/v1/cluster"))))["groups"]
+            groups = json.loads(harness.retry(lambda: self.inspect("/v1/cluster")))["groups"]
             return next(group["leader"] for group in groups if group["id"] == 1)
 
         return harness.wait_for("a leader", find)
@@ -265,7 +260,7 @@ def inject_faults(nodes, api, written):
 
 def check_faults():
     with EtcdNodes() as nodes:
-        start_flotilla(nodes)
+        start_flotilla(nodes, always_secure=True)
         api = nodes.start_api_server(has_event_tree=True)
         api.start_controllers()
         create_objects(api)
@@ -311,7 +306,7 @@ def check_import():
     paths = [BLOBS, DEPLOYMENTS, f"{CORE}/configmaps", f"{CORE}/pods", f"{CORE}/events", "/api/v1/nodes"]
     paths += ["/api/v1/namespaces", "/apis/rbac.authorization.k8s.io/v1/clusterroles"]
     with EtcdNodes() as nodes:
-        start_flotilla(nodes)
+        start_flotilla(nodes, always_secure=True)
         source = start_etcd(nodes)
         old = ApiServer(nodes, f"--etcd-servers=http://{source}")
         create_objects(old)

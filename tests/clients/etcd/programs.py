@@ -8,8 +8,9 @@ import sys
 from pathlib import Path
 
 import harness
+from harness import security
 from postgres import fail_over
-from servers import PATH, etcdctl, etcdctl_command, start_etcd, start_flotilla
+from servers import PATH, endpoints_of, etcdctl, etcdctl_command, start_etcd, start_flotilla
 
 BINARY, WORK = (Path(argument).resolve() for argument in sys.argv[1:3])
 CONDA = WORK / "kubernetes/bin"
@@ -23,7 +24,7 @@ def new_cluster(size=3):
 def check_etcdctl():
     with new_cluster() as cluster:
         start_flotilla(cluster)
-        nodes = cluster.addresses("etcd")
+        nodes = endpoints_of(cluster)
         assert etcdctl(nodes, "put", "a", "1") == "OK\n"
         assert etcdctl(nodes, "txn", stdin='value("a") = "1"\n\nput a 2\n\nget a\n\n') == "SUCCESS\n\nOK\n"
         assert [etcdctl(nodes, "get", "a", *flag) for flag in ([], ["--rev=2"])] == ["a\n2\n", "a\n1\n"]
@@ -55,7 +56,7 @@ def check_etcdctl():
 
 def follow(cluster, lines, *words):
     """The first lines of a command that does not end."""
-    process = cluster.start(*etcdctl_command(cluster.addresses("etcd"), *words), stdout=subprocess.PIPE, text=True)
+    process = cluster.start(*etcdctl_command(endpoints_of(cluster), *words), stdout=subprocess.PIPE, text=True)
     printed = " ".join(process.popen.stdout.readline().strip() for _ in range(lines))
     process.stop()
     return printed
@@ -64,18 +65,15 @@ def follow(cluster, lines, *words):
 def check_credentials():
     """A token or a certificate admits a client over TLS, and nothing else does."""
     with new_cluster(size=1) as cluster:
-        for folder in ("nodes", "clients", "strangers"):
-            subprocess.run([BINARY, "cert", cluster.folder / folder, "own=127.0.0.1"], check=True, capture_output=True)
-        settings = ["tls.mode=accept", "tls.certificate=nodes/own.pem", "tls.key=nodes/own-key.pem"]
-        settings += ["tls.authority=nodes/authority.pem", "services.etcd.client_authority=clients/authority.pem"]
-        start_flotilla(cluster, settings, "required")
+        for folder in ("clients", "strangers"):
+            subprocess.run([BINARY, "cert", cluster.folder / folder, "node=127.0.0.1"], check=True, capture_output=True)
+        start_flotilla(cluster, ["services.etcd.client_authority=clients/authority.pem"], always_secure=True)
 
         def run(flags, *words, status=0):
-            trust = f"--cacert={cluster.folder}/nodes/authority.pem"
-            return etcdctl([f"https://{cluster.address('etcd')}"], trust, *flags, *words, status=status)
+            return etcdctl(endpoints_of(cluster), "--user=", *flags, *words, status=status)
 
         def certificate(folder):
-            return [f"--cert={cluster.folder}/{folder}/own.pem", f"--key={cluster.folder}/{folder}/own-key.pem"]
+            return [f"--cert={cluster.folder / folder}/node.pem", f"--key={cluster.folder / folder}/node-key.pem"]
 
         def login(name, *flags):
             return [f"--user=any:{cluster.command('token', 'create', name, *flags).strip()}"]
@@ -87,7 +85,7 @@ def check_credentials():
         assert "permission denied" in run(login("other", "--role=write", "--service=redis"), "get", "a", status=1)
         assert "user name is empty" in run([], "put", "a", "3", status=1)
         assert "authentication failed" in run(["--user=any:wrong"], "put", "a", "3", status=1)
-        for folder in ("strangers", "nodes"):
+        for folder in ("strangers", security.certificates(cluster.binary)):
             run(certificate(folder), "put", "a", "3", "--command-timeout=1s", status=1)
         assert run(reader, "get", "a") == "a\n2\n"
 
@@ -96,13 +94,28 @@ def check_import():
     """Keys keep their revisions and leases, with the changes during the import."""
     with new_cluster() as cluster:
         start_flotilla(cluster)
-        source, nodes = [start_etcd(cluster)], cluster.addresses("etcd")
+        source, nodes = [start_etcd(cluster)], endpoints_of(cluster)
         lease = etcdctl(source, "lease", "grant", "600").split()[1]
         for key in "abab":
             etcdctl(source, "put", key, key, f"--lease={lease}")
         etcdctl(source, "put", "large", stdin="x" * 1_500_000)
         words = ["etcd", "import", source[0], "--switch-when-idle=10s"]
-        importer = cluster.start(BINARY, *words, "--nodes", cluster.address("http"), stderr=subprocess.PIPE, text=True)
+        login = []
+        if security.token():
+            login = ["--token-file", str(cluster.folder / "importer")]
+            cluster.command(
+                "token",
+                "create",
+                "importer",
+                "--role=write",
+                "--service=trees",
+                "--keys=flotilla-trees",
+                "--to",
+                login[1],
+            )
+        importer = cluster.start(
+            BINARY, *words, *login, "--nodes", cluster.address("http"), stderr=subprocess.PIPE, text=True
+        )
         assert any("following" in line for line in importer.popen.stderr)
         etcdctl(source, "txn", stdin="\ndel a\nput c 1\n\n\n")
         assert "being imported" in etcdctl(nodes, "put", "early", "1", status=1)
@@ -117,14 +130,14 @@ def check_import():
 def check_recipes():
     with new_cluster() as cluster:
         start_flotilla(cluster)
-        subprocess.run([WORK / "clientv3", "recipes", *cluster.addresses("etcd")], check=True)
+        subprocess.run([WORK / "clientv3", "recipes", *endpoints_of(cluster)], check=True)
 
 
 def check_differences():
     for seed in range(1, 6 if IS_FULL else 2):
         with new_cluster() as cluster:
             start_flotilla(cluster)
-            addresses = [start_etcd(cluster), cluster.address("etcd", 1 + seed % 3)]
+            addresses = [f"http://{start_etcd(cluster)}", cluster.origin("etcd", 1 + seed % 3)]
             subprocess.run(
                 [WORK / "clientv3", "compare", *addresses, str(seed), "100" if IS_FULL else "30"], check=True
             )
@@ -137,15 +150,22 @@ def check_traefik_and_coredns():
         return
     with new_cluster() as cluster:
         start_flotilla(cluster)
-        nodes, web, dns = cluster.addresses("etcd"), harness.free_port(), harness.free_port()
+        nodes, web, dns = endpoints_of(cluster), harness.free_port(), harness.free_port()
         etcdctl(nodes, "put", "traefik/http/routers/app/service", "app")
         etcdctl(nodes, "put", "traefik/http/services/app/loadbalancer/servers/0/url", cluster.url("", 3))
-        flags = [f"--providers.etcd.endpoints={','.join(nodes)}", f"--entrypoints.web.address=127.0.0.1:{web}"]
+        flags = [
+            f"--providers.etcd.endpoints={','.join(cluster.addresses('etcd'))}",
+            f"--entrypoints.web.address=127.0.0.1:{web}",
+        ]
+        plugin = f"endpoint {' '.join(nodes)}"
+        if authority := security.authority():
+            flags += [
+                f"--providers.etcd.{it}"
+                for it in (f"tls.ca={authority}", "username=any", f"password={security.token()}")
+            ]
+            plugin += f"\ntls {authority}\ncredentials any {security.token()}"
         cluster.start(CONDA / "traefik", *flags, "--global.checknewversion=false", "--global.sendanonymoususage=false")
-        endpoints = " ".join(f"http://{node}" for node in nodes)
-        (cluster.folder / "Corefile").write_text(
-            f"test:{dns} {{\nbind 127.0.0.1\netcd {{\nendpoint {endpoints}\n}}\n}}\n"
-        )
+        (cluster.folder / "Corefile").write_text(f"test:{dns} {{\nbind 127.0.0.1\netcd {{\n{plugin}\n}}\n}}\n")
         cluster.start(CONDA / "coredns")
 
         def follow_change(number):
@@ -170,16 +190,26 @@ def check_traefik_and_coredns():
 def check_patroni():
     with new_cluster() as cluster:
         start_flotilla(cluster)
-        replica = fail_over(cluster, {"etcd3": {"hosts": cluster.addresses("etcd")}})
-        assert etcdctl(cluster.addresses("etcd")[1:], "get", "/service/db/leader").split()[1] == replica.name
+        store = {"hosts": cluster.addresses("etcd")}
+        if security.authority():
+            store |= {
+                "protocol": "https",
+                "cacert": security.authority(),
+                "username": "any",
+                "password": security.token(),
+            }
+        replica = fail_over(cluster, {"etcd3": store})
+        assert etcdctl(endpoints_of(cluster)[1:], "get", "/service/db/leader").split()[1] == replica.name
 
 
 def check_python_etcd3():
     """The tests that are left out fail against etcd too, but for the last: `flotilla backup` replaces snapshots."""
     left_out = "get_key_serializable get_prefix_serializable member_list lock_expire lock_refresh lock_acquire_none"
     left_out += " user_pwd_auth test_snapshot"
-    with harness.Cluster(BINARY, {"http": 9810, "peer": 9813, "etcd": 2379}, size=1) as cluster:
-        start_flotilla(cluster)
+    port = 2379 if security.IS_PLAINTEXT_RUN else 9816
+    with harness.Cluster(BINARY, {"http": 9810, "peer": 9813, "etcd": port}, size=1) as cluster:
+        start_flotilla(cluster, ["access.public=etcd"])
+        harness.tls_tunnel(port, 2379)
         environment = {"PATH": PATH, "ETCDCTL_API": "3", "TEST_ETCD_VERSION": "v3.4.23"}
         environment["PYTHON_ETCD_HTTP_URL"] = "http://127.0.0.1:2379"
         words = ["--quiet", "--timeout=120", "--tb=short", "-Wignore", "-pno:cacheprovider", "tests/test_etcd3.py"]

@@ -4,6 +4,7 @@ import os
 import subprocess
 
 import harness
+from harness import security
 
 # ETCD names a folder with another release's `etcd` and `etcdctl`.
 PATH = os.pathsep.join(filter(None, [os.environ.get("ETCD"), os.environ["PATH"]]))
@@ -20,17 +21,26 @@ def start_etcd(sandbox, *flags):
     return address
 
 
-def start_flotilla(cluster, settings=(), tokens=None):
-    cluster.start_test_nodes(settings, tokens)
-    cluster.wait_until("the endpoint serves", lambda: is_serving(cluster))
+def start_flotilla(cluster, settings=(), always_secure=False):
+    cluster.start_test_nodes(settings, always_secure=always_secure)
+    cluster.log_in("etcd")
+    cluster.wait_until(
+        "the endpoint serves", lambda: all(harness.is_ok(f"{url}/health") for url in endpoints_of(cluster))
+    )
 
 
-def is_serving(cluster):
-    return all(harness.is_ok(f"http://{address}/health") for address in cluster.addresses("etcd"))
+def endpoints_of(cluster):
+    return [cluster.origin("etcd", node) for node in cluster.ids]
 
 
 def etcdctl_command(endpoints, *words):
-    return ["env", f"PATH={PATH}", "ETCDCTL_API=3", "etcdctl", f"--endpoints={','.join(endpoints)}", *words]
+    """A later `--user` replaces the login."""
+    login = (
+        [f"--cacert={security.authority()}", f"--user=any:{security.token()}"]
+        if endpoints[0].startswith("https:")
+        else []
+    )
+    return ["env", f"PATH={PATH}", "ETCDCTL_API=3", "etcdctl", f"--endpoints={','.join(endpoints)}", *login, *words]
 
 
 def etcdctl(endpoints, *words, status=0, stdin=None):

@@ -11,6 +11,7 @@ import threading
 from typing import Any
 
 from confluent_kafka import KafkaError, KafkaException, Message
+from harness import security
 
 TOPIC = "faults"
 PARTITIONS = range(6)
@@ -32,6 +33,7 @@ class Context:
         self.seed = seed
         self.settings: Settings = {
             "bootstrap.servers": brokers,
+            **security.librdkafka(),
             "socket.timeout.ms": REQUEST_TIMEOUT_MS,
             "socket.connection.setup.timeout.ms": REQUEST_TIMEOUT_MS,
             "topic.metadata.refresh.interval.ms": 5000,

@@ -12,6 +12,9 @@ final class Brokers {
     Map<String, Object> config(Object... settings) {
         var config = new HashMap<String, Object>();
         config.put("bootstrap.servers", System.getProperty("brokers"));
+        for (var name : System.getProperties().stringPropertyNames()) {
+            if (name.startsWith("login.")) config.put(name.substring("login.".length()), System.getProperty(name));
+        }
         config.put("auto.offset.reset", "earliest");
         for (var part : List.of("key", "value")) {
             config.put(part + ".serializer", StringSerializer.class);

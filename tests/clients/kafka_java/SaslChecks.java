@@ -5,7 +5,7 @@ import org.apache.kafka.clients.consumer.SubscriptionPattern;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.errors.*;
 
-/** Every mechanism over TLS, with the token `shop`, which is limited to the prefix `shop.`. */
+/** Every mechanism, with the token `shop`, which is limited to the prefix `shop.`. */
 final class SaslChecks {
     static void run(Brokers brokers) throws Exception {
         var token = System.getProperty("token");
@@ -35,9 +35,7 @@ final class SaslChecks {
     private static Object[] login(String mechanism, String password, Object... more) {
         var module = "org.apache.kafka.common.security." + (mechanism.equals("PLAIN") ? "plain.PlainLoginModule" : "scram.ScramLoginModule");
         var settings = Stream.of(
-            "security.protocol", "SASL_SSL",
-            "ssl.truststore.type", "PEM",
-            "ssl.truststore.location", "certs/authority.pem",
+            "security.protocol", System.getProperty("login.security.protocol", "SASL_PLAINTEXT"),
             "sasl.mechanism", mechanism,
             "sasl.jaas.config", "%s required username=\"shop\" password=\"%s\";".formatted(module, password));
         return Stream.concat(settings, Stream.of(more)).toArray();

@@ -11,18 +11,12 @@ import subprocess
 import time
 from pathlib import Path
 
-from harness import TIMEOUT_S, Cluster, fetch, is_ok, retry
+from harness import TIMEOUT_S, Cluster, fetch, is_ok, retry, security
 
 # Short runs spend less time in a JVM that optimises little.
 JVM_FLAGS = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx512m"]
 JETTY = [f"/usr/share/java/jetty9-{part}.jar" for part in ("security", "servlet", "util-ajax")]
-SETTINGS = [
-    "tls.mode=accept",
-    "tls.authority=certs/authority.pem",
-    "tls.certificate=certs/node.pem",
-    "tls.key=certs/node-key.pem",
-    "services.kafka.group_consumer_heartbeat_interval_ms=500",
-]
+SETTINGS = ["services.kafka.group_consumer_heartbeat_interval_ms=500"]
 
 
 def check_connect(cluster: Cluster, jars: Path, port: int) -> None:
@@ -40,7 +34,8 @@ def check_connect(cluster: Cluster, jars: Path, port: int) -> None:
         **{f"{part}.storage.topic": f"connect-{part}" for part in ("config", "offset", "status")},
     }
     properties, source, sink = (cluster.folder / name for name in ("worker.properties", "source", "sink"))
-    properties.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
+    logins = [line for prefix in ("", "admin.", "consumer.", "producer.") for line in security.kafka_java(prefix)]
+    properties.write_text("\n".join([*logins, *(f"{name}={value}" for name, value in settings.items())]))
     source.touch()
     sink.touch()
     classes = ":".join([f"{jars}/connect-3.9/*", *JETTY])
@@ -77,7 +72,7 @@ def check_client(cluster: Cluster, jars: Path, checks: list[str]) -> None:
     javac = ["javac", *(f"-J{flag}" for flag in JVM_FLAGS), "-proc:none", "-cp", classes, "-d", str(cluster.folder)]
     subprocess.run([*javac, *Path(__file__).parent.glob("*.java")], check=True)
     token = cluster.command("token", "create", "shop", "--role=write", "--service=kafka", "--keys=topics/shop.").strip()
-    flags = [f"-Dbrokers={','.join(cluster.addresses('kafka'))}", f"-Dtoken={token}"]
+    flags = [f"-Dbrokers={','.join(cluster.addresses('kafka'))}", f"-Dtoken={token}", *security.kafka_java("-Dlogin.")]
     flags += [f"-Dpid.{node}={process.pid}" for node, process in cluster.nodes.items()]
     # The client logs the errors that checks provoke, so its log is shown only after a failure.
     flags += [
@@ -97,10 +92,8 @@ def main() -> None:
     arguments = parser.parse_intermixed_args()
     port, jars, checks = arguments.port, arguments.jars.resolve(), arguments.checks
     with Cluster(arguments.binary, {"http": port, "peer": port + 3, "kafka": port + 6}) as cluster:
-        subprocess.run(
-            [cluster.binary, "cert", cluster.folder / "certs", "node=127.0.0.1"], check=True, capture_output=True
-        )
         cluster.start_test_nodes(SETTINGS, tokens="optional")
+        cluster.log_in("kafka")
         if not checks or "connect" in checks:
             check_connect(cluster, jars, port + 9)
         if checks != ["connect"]:

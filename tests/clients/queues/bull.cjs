@@ -3,10 +3,10 @@
 
 const assert = require("node:assert/strict");
 const Queue = require("bull");
-const { failOnError, ports, range, run, waitFor } = require("./support.cjs");
+const { failOnError, ioredisOptions, ports, range, run, waitFor } = require("./support.cjs");
 
 const JOBS = 12;
-const open = (node) => failOnError(new Queue("mail", `redis://default:x@127.0.0.1:${ports[node]}/4`));
+const open = (node) => failOnError(new Queue("mail", { redis: { ...ioredisOptions(ports[node]), db: 4 } }));
 
 const squared = [];
 const met = new Set();

@@ -4,11 +4,11 @@
 const assert = require("node:assert/strict");
 const { randomBytes } = require("node:crypto");
 const { FlowProducer, Queue, QueueEvents, Worker } = require("bullmq");
-const { failOnError, ports, range, run, waitFor } = require("./support.cjs");
+const { failOnError, ioredisOptions, ports, range, run, waitFor } = require("./support.cjs");
 
 const JOBS = 12;
 const LARGE_JOB_BYTES = [3_000, 300_000];
-const at = (node) => ({ connection: { host: "127.0.0.1", port: ports[node], db: 3, username: "default", password: "x" } });
+const at = (node) => ({ connection: { ...ioredisOptions(ports[node]), db: 3 } });
 
 const squared = [];
 const met = new Set();

@@ -10,10 +10,10 @@ import threading
 import time
 
 import celery
-from harness import TIMEOUT_S, wait_for
+from harness import TIMEOUT_S, security, wait_for
 from support import LARGE_TEXTS, worker
 
-urls = [f"redis://default:x@127.0.0.1:{port}/1" for port in sys.argv[1:]]
+urls = [security.redis_url(port, 1) + ("?ssl_cert_reqs=required" if security.authority() else "") for port in sys.argv[1:]]
 os.environ["REDIS_URL"] = urls[0]
 
 from celery_tasks import app, clock, flaky, meet, square, store, total  # noqa: E402

@@ -8,10 +8,10 @@ import os
 import sys
 
 import huey
-from harness import TIMEOUT_S, wait_for
+from harness import TIMEOUT_S, security, wait_for
 from support import LARGE_TEXTS, worker
 
-urls = [f"redis://default:x@127.0.0.1:{port}/10" for port in sys.argv[1:]]
+urls = [security.redis_url(port, 10) for port in sys.argv[1:]]
 os.environ["REDIS_URL"] = urls[0]
 
 from huey_tasks import app, echo, flaky, store

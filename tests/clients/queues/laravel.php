@@ -97,6 +97,9 @@ function connect(string $port): Manager
 {
     $app = Container::getInstance();
     $server = ['host' => '127.0.0.1', 'port' => (int) $port, 'database' => 5];
+    if (getenv('FLOTILLA_CA_FILE')) {
+        $server += ['scheme' => 'tls', 'password' => getenv('FLOTILLA_TOKEN')];
+    }
     $app->instance('redis', new RedisManager($app, 'phpredis', ['default' => $server]));
     $app->instance('events', new Dispatcher($app));
     $app->alias('events', DispatcherContract::class);

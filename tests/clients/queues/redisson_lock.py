@@ -11,7 +11,7 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import redis
-from harness import TIMEOUT_S
+from harness import TIMEOUT_S, security
 
 ACQUIRE = """
 local lock, lease_ms, owner = KEYS[1], ARGV[1], ARGV[2]
@@ -47,7 +47,7 @@ CHANNEL = "redisson_lock__channel:{orders}"
 
 class Owner:
     def __init__(self, port, publish):
-        self.store = redis.Redis(host="127.0.0.1", port=port, db=7, protocol=2, decode_responses=True, socket_timeout=TIMEOUT_S)
+        self.store = redis.Redis(host="127.0.0.1", port=port, db=7, protocol=2, decode_responses=True, socket_timeout=TIMEOUT_S, **security.redis_py())
         self.name, self.publish = f"{uuid.uuid4()}:1", publish
         self.subscriber = self.store.pubsub()
         (self.subscriber.subscribe if publish == "PUBLISH" else self.subscriber.ssubscribe)(CHANNEL)

@@ -13,11 +13,11 @@ import rq
 from rq.command import send_shutdown_command, send_stop_job_command
 from rq.exceptions import DuplicateJobError
 from rq_tasks import flaky, meet, square
-from harness import TIMEOUT_S, wait_for
+from harness import TIMEOUT_S, security, wait_for
 from support import worker
 
 JOBS = 8
-urls = [f"redis://default:x@127.0.0.1:{port}/2?socket_timeout={2 * TIMEOUT_S}" for port in sys.argv[1:]]
+urls = [f"{security.redis_url(port, 2)}?socket_timeout={2 * TIMEOUT_S}" for port in sys.argv[1:]]
 store = redis.Redis.from_url(urls[0])
 queue = rq.Queue(connection=store)
 

@@ -106,7 +106,8 @@ if Sidekiq.server?
   Sidekiq.options[:poll_interval_average] = 0.5
   Sidekiq.logger.level = Logger::ERROR
 else
-  urls = ARGV.map { |port| "redis://default:x@127.0.0.1:#{port}/6" }
+  scheme, password = ENV["FLOTILLA_CA_FILE"] ? "rediss" : "redis", ENV.fetch("FLOTILLA_TOKEN", "x")
+  urls = ARGV.map { |port| "#{scheme}://default:#{password}@127.0.0.1:#{port}/6" }
   Sidekiq.redis = {url: urls[0], network_timeout: TIMEOUT_S}
   store(&:flushdb)
   workers = urls[1..].map { |url| spawn({"REDIS_URL" => url}, "sidekiq", "-e", "production", "-c", "1", "-r", File.expand_path(__FILE__)) }

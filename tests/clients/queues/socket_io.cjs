@@ -9,12 +9,12 @@ const IoRedis = require("ioredis");
 const { createClient } = require("redis");
 const { Server } = require("socket.io");
 const { io: connect } = require("socket.io-client");
-const { failOnError, ports, run, waitFor } = require("./support.cjs");
+const { failOnError, ports, run, url, waitFor } = require("./support.cjs");
 
 const TIMEOUT_MS = 60_000;
 
-const ioredis = async (port) => failOnError(new IoRedis({ host: "127.0.0.1", port }));
-const nodeRedis = (port) => failOnError(createClient({ url: `redis://default:x@127.0.0.1:${port}` })).connect();
+const ioredis = async (port) => failOnError(new IoRedis(url(port)));
+const nodeRedis = (port) => failOnError(createClient({ url: url(port) })).connect();
 
 async function startServer(port, open, adapt) {
   const [publisher, subscriber] = [await open(port), await open(port)];

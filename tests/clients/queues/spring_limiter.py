@@ -11,7 +11,7 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import redis
-from harness import TIMEOUT_S, wait_for
+from harness import TIMEOUT_S, security, wait_for
 
 TAKE = """
 redis.replicate_commands()
@@ -34,7 +34,7 @@ end
 return {admitted, level}
 """
 
-nodes = [redis.Redis(host="127.0.0.1", port=int(port), db=7, socket_timeout=TIMEOUT_S) for port in sys.argv[1:]]
+nodes = [redis.Redis(host="127.0.0.1", port=int(port), db=7, socket_timeout=TIMEOUT_S, **security.redis_py()) for port in sys.argv[1:]]
 # As Spring does, this sends EVALSHA, and the script itself only after NOSCRIPT.
 script = nodes[0].register_script(TAKE)
 

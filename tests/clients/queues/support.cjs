@@ -8,6 +8,10 @@ const TIMEOUT_MS = 120_000;
 
 exports.ports = process.argv.slice(2).map(Number);
 
+const { FLOTILLA_CA_FILE, FLOTILLA_TOKEN: password = "x" } = process.env;
+exports.url = (port) => `${FLOTILLA_CA_FILE ? "rediss" : "redis"}://default:${password}@127.0.0.1:${port}`;
+exports.ioredisOptions = (port) => ({ host: "127.0.0.1", port, username: "default", password, tls: FLOTILLA_CA_FILE && {} });
+
 exports.range = (count) => [...Array(count).keys()];
 
 exports.waitFor = async (what, condition) => {

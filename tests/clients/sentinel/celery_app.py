@@ -2,6 +2,7 @@
 
 import json
 import os
+import ssl
 import sys
 import time
 from pathlib import Path
@@ -18,6 +19,9 @@ app.conf.broker_transport_options = {
     "socket_timeout": 120,
     "sentinel_kwargs": {"password": TOKEN, "retry": None},
 }
+if authority := os.environ.get("FLOTILLA_CA_FILE"):
+    app.conf.broker_use_ssl = {"ssl_ca_certs": authority, "ssl_cert_reqs": ssl.CERT_REQUIRED}
+    app.conf.broker_transport_options["sentinel_kwargs"] |= {"ssl": True, "ssl_ca_certs": authority}
 app.conf.update(task_acks_late=True, worker_prefetch_multiplier=1)
 
 

@@ -23,7 +23,7 @@ from pathlib import Path
 
 import redis
 from applications import JOB_DATABASES, WORKER_THREADS, JobApplications
-from harness import TIMEOUT_S, Cluster, RelayedCluster, retry, wait_for
+from harness import TIMEOUT_S, Cluster, RelayedCluster, retry, security, wait_for
 
 HERE = Path(__file__).resolve().parent
 WRITERS = {
@@ -38,9 +38,8 @@ IDS_PER_NODE = 10**12
 class Deployment:
     """A cluster that requires tokens, and the clients that write to it."""
 
-    def __init__(self, cluster: Cluster, limit_s: float | None, authority: Path | None = None) -> None:
+    def __init__(self, cluster: Cluster, limit_s: float | None) -> None:
         self.cluster, self.limit_s = cluster, limit_s
-        self.tls = {"ssl": True, "ssl_ca_certs": str(authority)} if authority else {}
         cluster.command(
             "token", "create", "app", "--role", "write", "--service", "redis", "--to", str(cluster.folder / "token")
         )
@@ -51,7 +50,6 @@ class Deployment:
             "SENTINELS": json.dumps(self.sentinels),
             "TOKEN": self.token,
             "TIMEOUT_S": "0.5" if limit_s else "5",
-            "CA_FILE": str(authority or ""),
         }
         self.wait_for_agreement()
         # For each client, the time and the node of each write.
@@ -66,7 +64,7 @@ class Deployment:
 
     def connect(self, node: int, db: int = 0) -> redis.Redis:
         options = {"password": self.token, "socket_timeout": TIMEOUT_S, "decode_responses": True, "protocol": 2}
-        return redis.Redis(**self.sentinels[node - 1], db=db, **options, **self.tls)
+        return redis.Redis(**self.sentinels[node - 1], db=db, **security.redis_py() | options)
 
     def wait_for_agreement(self) -> int:
         """Returns the master once all nodes see each other and name the same."""
@@ -200,20 +198,8 @@ def check_tls(binary: Path, port: int, limit_s: float | None) -> None:
             }
 
     with AdvertisingCluster(binary, {"http": port, "peer": port + 3, "redis": port + 6}) as cluster:
-        subprocess.run(
-            [cluster.binary, "cert", "certs", "n=127.0.0.1,localhost"],
-            cwd=cluster.folder,
-            capture_output=True,
-            check=True,
-        )
-        tls = [
-            "tls.mode=prefer",
-            "tls.authority=certs/authority.pem",
-            "tls.certificate=certs/n.pem",
-            "tls.key=certs/n-key.pem",
-        ]
-        cluster.start_test_nodes(tls, tokens="required")
-        deployment = Deployment(cluster, limit_s, cluster.folder / "certs/authority.pem")
+        cluster.start_test_nodes(always_secure=True)
+        deployment = Deployment(cluster, limit_s)
         assert wait_for("a master", deployment.connect(1).sentinel_masters)["mymaster"]["ip"] == "localhost"
         deployment.kill()
 

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import redis
 from applications import JOB_DATABASES, JobApplications
-from harness import Cluster, Process, Sandbox, installed, retry, wait_for
+from harness import Cluster, Process, Sandbox, installed, retry, security, wait_for
 
 PASSWORD = "secret"
 # Enough for each application to be still fetching when Celery has run a few.
@@ -56,7 +56,8 @@ class KillSeries:
         self.applications = JobApplications(sandbox, environment)
 
     def connect(self, port: int, db: int = 0) -> redis.Redis:
-        return redis.Redis("127.0.0.1", port, db, self.password, decode_responses=True, protocol=2, retry=None)
+        login = security.redis_py() | {"password": self.password}
+        return redis.Redis("127.0.0.1", port, db, **login, decode_responses=True, protocol=2, retry=None)
 
     def wait_for_master(self) -> int:
         """Its port, once all sentinels know each other and agree, and Redis' replicas are connected."""
@@ -153,7 +154,8 @@ def main() -> None:
     with Cluster(options.binary, {"http": port, "peer": port + 3, "redis": port + 6}) as cluster:
         cluster.start_test_nodes(tokens="required")
         nodes = {cluster.port_of("redis", node): cluster.nodes[node] for node in cluster.ids}
-        is_complete = KillSeries(cluster, list(nodes), nodes, cluster.token_file.read_text().strip()).run(options.kills)
+        token = cluster.command("token", "create", "app", "--role=write", "--service=redis").strip()
+        is_complete = KillSeries(cluster, list(nodes), nodes, token).run(options.kills)
     sys.exit(0 if is_complete else 1)
 
 

@@ -6,7 +6,8 @@ require "sidekiq"
 Redis.silence_deprecations = true
 password = ENV.fetch("TOKEN")
 sentinels = JSON.parse(ENV.fetch("SENTINELS"), symbolize_names: true).map { |at| at.merge(password:) }
-options = { url: "redis://mymaster/1", sentinels:, role: :master, password:, network_timeout: 120 }
+tls = ENV["FLOTILLA_CA_FILE"] ? { ssl: true, ssl_params: { ca_file: ENV["FLOTILLA_CA_FILE"] } } : {}
+options = { url: "redis://mymaster/1", sentinels:, role: :master, password:, network_timeout: 120, **tls }
 Sidekiq.configure_server { |config| config.redis = options }
 Sidekiq.configure_client { |config| config.redis = options }
 Sidekiq.logger.level = Logger::WARN

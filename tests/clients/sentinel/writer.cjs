@@ -3,8 +3,8 @@ const { readFileSync } = require("node:fs");
 const { setTimeout: sleep } = require("node:timers/promises");
 const Redis = require("ioredis");
 
-const { SENTINELS, TOKEN, TIMEOUT_S, CA_FILE } = process.env;
-const tls = CA_FILE ? { ca: readFileSync(CA_FILE) } : undefined;
+const { SENTINELS, TOKEN, TIMEOUT_S, FLOTILLA_CA_FILE } = process.env;
+const tls = FLOTILLA_CA_FILE ? { ca: readFileSync(FLOTILLA_CA_FILE) } : undefined;
 // Its commands have no timeout, so only +switch-master takes it away from a paused node.
 const store = new Redis({
   sentinels: JSON.parse(SENTINELS),

@@ -8,7 +8,7 @@ from contextlib import suppress
 import redis
 
 options = {"password": os.environ["TOKEN"], "socket_timeout": float(os.environ["TIMEOUT_S"])}
-if authority := os.environ.get("CA_FILE"):
+if authority := os.environ.get("FLOTILLA_CA_FILE"):
     options |= {"ssl": True, "ssl_ca_certs": authority}
 sentinels = [(at["host"], at["port"]) for at in json.loads(os.environ["SENTINELS"])]
 store = redis.Sentinel(sentinels, sentinel_kwargs=options | {"retry": None}, **options).master_for("mymaster")

@@ -6,7 +6,7 @@ require "redis"
 $stdout.sync = true
 password = ENV.fetch("TOKEN")
 sentinels = JSON.parse(ENV.fetch("SENTINELS"), symbolize_names: true).map { |at| at.merge(password:) }
-tls = ENV.fetch("CA_FILE").empty? ? {} : { ssl: true, ssl_params: { ca_file: ENV.fetch("CA_FILE") } }
+tls = ENV["FLOTILLA_CA_FILE"] ? { ssl: true, ssl_params: { ca_file: ENV["FLOTILLA_CA_FILE"] } } : {}
 store = Redis.new(host: "mymaster", sentinels:, role: :master, password:, timeout: ENV.fetch("TIMEOUT_S").to_f, **tls)
 loop do
   sleep 0.05

@@ -17,8 +17,13 @@ public class LockHolders {
     static final Set<Long> holders = ConcurrentHashMap.newKeySet();
 
     public static void main(String[] arguments) {
+        var builder = CuratorFrameworkFactory.builder().connectString(arguments[0]).retryPolicy(new RetryForever(100));
+        var token = System.getenv("FLOTILLA_TOKEN");
+        if (token != null) {
+            builder.authorization("token", token.getBytes());
+        }
         for (int count = 0; count < 4; count++) {
-            var client = CuratorFrameworkFactory.newClient(arguments[0], 4000, 2000, new RetryForever(100));
+            var client = builder.sessionTimeoutMs(4000).connectionTimeoutMs(2000).build();
             client.start();
             new Thread(() -> {
                 while (true) {

@@ -97,7 +97,12 @@ public class Recipes {
     }
 
     static CuratorFramework connect(String chroot) {
-        var client = CuratorFrameworkFactory.newClient(addresses + chroot, new RetryForever(100));
+        var builder = CuratorFrameworkFactory.builder().connectString(addresses + chroot).retryPolicy(new RetryForever(100));
+        var token = System.getenv("FLOTILLA_TOKEN");
+        if (token != null) {
+            builder.authorization("token", token.getBytes());
+        }
+        var client = builder.build();
         client.start();
         return client;
     }

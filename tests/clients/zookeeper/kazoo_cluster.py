@@ -6,6 +6,7 @@ from unittest.mock import Mock
 
 import harness
 import pytest
+from kazoo.client import KazooClient
 
 # kazoo's harness imports these to make its servers' certificates.
 sys.modules.update(jks=Mock(), OpenSSL=Mock())
@@ -37,10 +38,18 @@ class Ensemble(list):
         return []
 
 
+def new_client(hosts, auth_data=(), **options):
+    """The token comes in addition to the identities that a test chooses."""
+    login = harness.security.kazoo()
+    return KazooClient(hosts, auth_data={*login.pop("auth_data", ()), *auth_data}, **login, **options)
+
+
 @pytest.fixture(autouse=True, scope="session")
 def flotilla():
     with harness.Cluster(os.environ["FLOTILLA"], {"http": 9850, "peer": 9851, "zookeeper": 9852}, size=1) as cluster:
         cluster.start_test_nodes()
+        cluster.log_in("zookeeper")
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr("kazoo.testing.harness.get_global_cluster", lambda: Ensemble([Server(cluster)]))
+            patch.setattr("kazoo.testing.harness.KazooClient", new_client)
             yield

@@ -2,13 +2,13 @@
 
 import os
 import signal
-import socket
 import subprocess
 import sys
 import time
 from pathlib import Path
 
 import harness
+from harness import security
 from kazoo.client import KazooClient
 from postgres import fail_over
 
@@ -22,9 +22,16 @@ JARS += " jackson-core jackson-databind jackson-annotations"
 JAVA = ["java", "-XX:TieredStopAtLevel=1", "-cp", ":".join(f"/usr/share/java/{jar}.jar" for jar in JARS.split())]
 
 
-def start(cluster, settings=(), tokens=None):
+def java_tls():
+    settings = ["client.secure=true", "clientCnxnSocket=org.apache.zookeeper.ClientCnxnSocketNetty"]
+    settings.append(f"ssl.trustStore.location={security.authority()}")
+    return [f"-Dzookeeper.{setting}" for setting in settings] if security.authority() else []
+
+
+def start(cluster, always_secure=False):
     """Returns the connect string."""
-    cluster.start_test_nodes(settings, tokens)
+    cluster.start_test_nodes(always_secure=always_secure)
+    cluster.log_in("zookeeper")
     cluster.wait_until("the endpoint listens", lambda: all(map(ask_mode, cluster.addresses("zookeeper"))))
     return ",".join(cluster.addresses("zookeeper"))
 
@@ -33,8 +40,8 @@ def ask_mode(address):
     """The answer to `srvr`; empty if there is none."""
     host, port = address.split(":")
     try:
-        with socket.create_connection((host, port), timeout=5) as connection:
-            connection.sendall(b"srvr")
+        with security.connect(host, int(port), 5) as connection:
+            connection.sendall(security.auth_line() + b"srvr")
             return connection.makefile().read()
     except OSError:
         return ""
@@ -68,13 +75,16 @@ def check_zkcli():
     with harness.Cluster(BINARY, PORTS, size=1) as cluster:
         words = ["/usr/share/zookeeper/bin/zkCli.sh", "-server", start(cluster), "-waitforconnection"]
         options = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True, "timeout": harness.TIMEOUT_S}
-        printed = subprocess.run(words, input="\n".join([*script, "quit\n"]), check=False, **options).stdout
+        options["env"] = os.environ | {"CLIENT_JVMFLAGS": " ".join(java_tls())}
+        login = [f"addauth token {security.token()}"] if security.token() else []
+        printed = subprocess.run(words, input="\n".join([*login, *script, "quit\n"]), check=False, **options).stdout
         assert all(expected in printed for expected in script.values()), printed
 
 
 def check_curator():
     with harness.Cluster(BINARY, PORTS) as cluster:
-        subprocess.run([*JAVA, HERE / "Recipes.java", start(cluster)], check=True, timeout=300)
+        addresses = start(cluster)
+        subprocess.run([*JAVA, *java_tls(), HERE / "Recipes.java", addresses], check=True, timeout=300)
 
 
 def check_lock_under_faults():
@@ -82,7 +92,7 @@ def check_lock_under_faults():
     with harness.RelayedCluster(BINARY, PORTS) as cluster:
         addresses, turns = start(cluster), cluster.folder / "turns"
         with turns.open("w") as output:
-            holders = cluster.start(*JAVA, HERE / "LockHolders.java", addresses, stdout=output)
+            holders = cluster.start(*JAVA, *java_tls(), HERE / "LockHolders.java", addresses, stdout=output)
 
         def await_turns():
             goal = len(turns.read_text().split()) + 10
@@ -122,12 +132,7 @@ def check_lock_under_faults():
 
 def check_tls_and_tokens():
     with harness.Cluster(BINARY, PORTS, size=1) as cluster:
-        subprocess.run([BINARY, "cert", cluster.folder / "tls", "own=127.0.0.1"], check=True, capture_output=True)
-        settings = ["tls.mode=accept", "tls.certificate=tls/own.pem", "tls.key=tls/own-key.pem"]
-        address = start(cluster, [*settings, "tls.authority=tls/authority.pem"], "required")
-        token = cluster.command("token", "create", "app", "--role=write", "--service=zookeeper").strip()
-        authority = str(cluster.folder / "tls/authority.pem")
-        client = KazooClient(address, use_ssl=True, ca=authority, auth_data=[("token", token)])
+        client = KazooClient(start(cluster, always_secure=True), **security.kazoo())
         client.start(harness.TIMEOUT_S)
         client.create("/a", b"x" * 500_000)
         assert len(client.get("/a")[0]) == 500_000
@@ -152,9 +157,10 @@ def start_clickhouse(cluster, name):
     folder, ports = cluster.folder / name, {it: harness.free_port() for it in ("http", "tcp", "interserver_http")}
     settings = {f"{listener}_port": port for listener, port in ports.items()}
     settings |= {"listen_host": "127.0.0.1", "interserver_http_host": "127.0.0.1", "path": f"{folder}/"}
-    node_ports = [cluster.port_of("zookeeper", node) for node in cluster.ids]
+    node_ports = [harness.tls_tunnel(cluster.port_of("zookeeper", node)) for node in cluster.ids]
     nodes = (f"<node><host>127.0.0.1</host><port>{port}</port></node>" for port in node_ports)
-    settings |= {"zookeeper": "".join(nodes), "logger": "<console>1</console><level>error</level>"}
+    login = f"<identity>any:{security.token()}</identity>" if security.token() else ""
+    settings |= {"zookeeper": "".join(nodes) + login, "logger": "<console>1</console><level>error</level>"}
     user = "<password/><networks><ip>127.0.0.1</ip></networks><profile>default</profile><quota>default</quota>"
     settings |= {"users": f"<default>{user}</default>", "profiles": "<default/>", "quotas": "<default/>"}
     settings["mark_cache_size"] = 1 << 30
@@ -172,7 +178,10 @@ def start_clickhouse(cluster, name):
 
 def check_patroni():
     with harness.Cluster(BINARY, PORTS) as cluster:
-        fail_over(cluster, {"zookeeper": {"hosts": start(cluster).split(",")}})
+        store = {"hosts": start(cluster).split(",")}
+        if security.authority():
+            store |= {"use_ssl": True, "cacert": security.authority(), "auth_data": {"token": security.token()}}
+        fail_over(cluster, {"zookeeper": store})
 
 
 def check_kazoo():
@@ -183,6 +192,7 @@ def check_kazoo():
     words.append("not (TestClientConstructor or TestSSLClient or TestReconfig or TestReadOnlyMode or update_host_list)")
     words += [f"kazoo/tests/test_{module}.py" for module in (modules.split() if IS_FULL else ["client", "watchers"])]
     environment = {"CI": "true", "ZOOKEEPER_VERSION": "3.8.0", "FLOTILLA": str(BINARY), "PYTHONPATH": str(HERE)}
+    environment["FLOTILLA_TEST_PLAINTEXT"] = str(int(security.IS_PLAINTEXT_RUN))
     # Two tests count the objects of all classes called TreeNode, and the plugin of hypothesis has one.
     environment |= {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_PLUGINS": "pytest_timeout"}
     subprocess.run([sys.executable, "-B", "-m", "pytest", *words], cwd=WORK / "kazoo", env=environment, check=True)

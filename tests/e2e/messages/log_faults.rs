@@ -8,13 +8,16 @@
 mod progress;
 mod workload;
 
-use crate::support::NodeExt;
+use crate::support::{NodeExt, SecuredCluster, certify, configure_tls};
 use checker::partitioned_log::{Event, check};
 use client::Client;
 use common::btree::CollectBTree;
 use progress::{Goal, PARTITIONS, Progress};
+use serde_json::json;
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
+use tempfile::TempDir;
 use tests::{Cluster, Dice, Fault, ProxiedPeerNetwork, Shape, eventually};
 use tokio::time::{Instant, sleep};
 use workload::Workload;
@@ -28,8 +31,11 @@ const ANOMALIES_SHOWN_MAX: usize = 30;
 #[ignore = "needs confluent-kafka: run `tests/clients/run target/debug/flotilla kafka-faults`"]
 async fn the_log_has_no_anomalies_under_faults() {
     let mut dice = Dice::roll("the_log_has_no_anomalies_under_faults");
-    let (mut cluster, network, brokers) = start_cluster().await;
-    let workload = Workload::start(&brokers, dice.draw());
+    let certificates = TempDir::new().expect("a directory");
+    let (secured, network, brokers) = start_cluster(certificates.path()).await;
+    let token = secured.create_token(json!({"name": "client", "role": "write", "services": ["kafka"]})).await;
+    let SecuredCluster { mut cluster, admin } = secured;
+    let workload = Workload::start(&brokers, dice.draw(), &certificates.path().join("authority.pem"), &token);
     let end = Instant::now() + Fault::test_duration(0);
     workload.await_progress("at the start", Progress::is_complete).await;
     // A group whose coordinator hangs needs a request timeout and a session timeout to recover: too long for the short run.
@@ -40,7 +46,7 @@ async fn the_log_has_no_anomalies_under_faults() {
         fail_leaders(&mut cluster, &network, &workload, &mut dice, Progress::is_complete).await;
     }
     let sealed = eventually("a segment is sealed", async || {
-        sealed_segments(&cluster).await.filter(|count| *count > 0)
+        sealed_segments(&cluster, &admin).await.filter(|count| *count > 0)
     });
     println!("sealed {} segments", sealed.await);
     if is_long_run {
@@ -56,18 +62,25 @@ async fn the_log_has_no_anomalies_under_faults() {
     assert!(history.iter().any(|event| matches!(event, Event::Aborted { .. })), "no transaction was aborted");
 }
 
-async fn start_cluster() -> (Cluster, ProxiedPeerNetwork, Vec<String>) {
-    let shape = Shape { nodes: NODES as u16, groups: DATA_GROUPS as u32, ..Shape::default() };
-    let mut cluster = Cluster::prepare(&shape);
-    let network = ProxiedPeerNetwork::interpose(&mut cluster).await;
-    let brokers = (1..=NODES).map(|id| cluster.node(id).enable("kafka")).collect();
-    cluster.start_all().await;
-    (cluster, network, brokers)
+/// Only the clients use TLS, because the proxies read which node calls.
+async fn start_cluster(certificates: &Path) -> (SecuredCluster, ProxiedPeerNetwork, Vec<String>) {
+    certify(certificates).await;
+    let file = Some(configure_tls(certificates, "accept"));
+    let shape = Shape { nodes: NODES as u16, groups: DATA_GROUPS as u32, file, ..Shape::default() };
+    let mut secured = SecuredCluster::prepare(&shape).await;
+    let network = ProxiedPeerNetwork::interpose(&mut secured.cluster).await;
+    let brokers = (1..=NODES).map(|id| secured.cluster.node(id).enable("kafka")).collect();
+    for id in 1..=NODES {
+        secured.cluster.node(id).inspect_with(&secured.admin);
+    }
+    secured.start_all().await;
+    (secured, network, brokers)
 }
 
 /// Retention removes nothing here, so only sealing changes a partition's tail key after the topic's creation.
-async fn sealed_segments(cluster: &Cluster) -> Option<u64> {
-    let log = Client::connect(cluster.seeds()).await.ok()?.space("flotilla-log");
+async fn sealed_segments(cluster: &Cluster, admin: &str) -> Option<u64> {
+    let log =
+        Client::builder().seeds(cluster.seeds()).token(admin).connect().await.ok()?.space("flotilla-log");
     let mut count = 0;
     for partition in 0..PARTITIONS {
         count += log.get(format!("tail/{{faults/{partition}}}")).await.ok()??.version.0 - 1;

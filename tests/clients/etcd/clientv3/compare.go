@@ -4,6 +4,7 @@ package main
 
 import (
 	"bytes"
+	"crypto/tls"
 	"encoding/json"
 	"fmt"
 	"math/rand"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/golang/protobuf/jsonpb"
 	"github.com/golang/protobuf/proto"
+	"go.etcd.io/etcd/clientv3/credentials"
 	pb "go.etcd.io/etcd/etcdserver/etcdserverpb"
 	"google.golang.org/grpc"
 )
@@ -23,18 +25,31 @@ const requestsPerRound = 50
 type message = proto.Message
 
 type server struct {
-	address    string
+	url        string
+	token      string
 	connection *grpc.ClientConn
 	watches    *watchStream
 }
 
-func connect(address string) *server {
-	connection := must(grpc.Dial(address, grpc.WithInsecure()))
-	return &server{address, connection, openWatchStream(connection)}
+func connect(url string) *server {
+	// Without clientv3, which would retry and log the requests that are refused.
+	scheme, address, _ := strings.Cut(url, "://")
+	options, token := []grpc.DialOption{grpc.WithInsecure()}, ""
+	if scheme == "https" {
+		client := newClient(url)
+		defer client.Close()
+		login := &pb.AuthenticateRequest{Name: client.Username, Password: client.Password}
+		token = must(pb.NewAuthClient(client.ActiveConnection()).Authenticate(ctx, login)).Token
+		bundle := credentials.NewBundle(credentials.Config{TLSConfig: &tls.Config{}})
+		bundle.UpdateAuthToken(token)
+		options = []grpc.DialOption{grpc.WithCredentialsBundle(bundle)}
+	}
+	connection := must(grpc.Dial(address, options...))
+	return &server{url, token, connection, openWatchStream(connection)}
 }
 
-func compare(etcdAddress, flotillaAddress string, seed, rounds int) {
-	etcd, flotilla := connect(etcdAddress), connect(flotillaAddress)
+func compare(etcdURL, flotillaURL string, seed, rounds int) {
+	etcd, flotilla := connect(etcdURL), connect(flotillaURL)
 	g := &generator{Rand: rand.New(rand.NewSource(int64(seed)))}
 	requests, refused := 0, 0
 	send := func(request message, asJSON bool) bool {
@@ -105,7 +120,12 @@ func route(request message) (string, string, message) {
 func (s *server) send(request message, asJSON bool) map[string]any {
 	method, path, response := route(request)
 	if asJSON {
-		reply := must(http.Post("http://"+s.address+"/v3/"+path, "application/json", strings.NewReader(toJSON(request))))
+		post := must(http.NewRequest("POST", s.url+"/v3/"+path, strings.NewReader(toJSON(request))))
+		post.Header.Set("Content-Type", "application/json")
+		if s.token != "" {
+			post.Header.Set("Authorization", s.token)
+		}
+		reply := must(http.DefaultClient.Do(post))
 		defer reply.Body.Close()
 		var body map[string]any
 		check(json.NewDecoder(reply.Body).Decode(&body))

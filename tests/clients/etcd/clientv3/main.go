@@ -1,13 +1,19 @@
 // Checks flotilla's etcd endpoint with etcd's own Go client.
 //
-//	clientv3 recipes ADDRESS...
-//	clientv3 compare ETCD FLOTILLA SEED ROUNDS
+//	clientv3 recipes URL...
+//	clientv3 compare ETCD_URL FLOTILLA_URL SEED ROUNDS
+//
+// An https URL needs SSL_CERT_FILE and FLOTILLA_TOKEN.
 package main
 
 import (
+	"crypto/tls"
 	"log"
 	"os"
 	"strconv"
+	"strings"
+
+	"go.etcd.io/etcd/clientv3"
 )
 
 func main() {
@@ -20,6 +26,14 @@ func main() {
 	default:
 		log.Fatal("the top of main.go has the usage")
 	}
+}
+
+func newClient(url string) *clientv3.Client {
+	config := clientv3.Config{Endpoints: []string{url}, Context: ctx}
+	if strings.HasPrefix(url, "https:") {
+		config.TLS, config.Username, config.Password = &tls.Config{}, "any", os.Getenv("FLOTILLA_TOKEN")
+	}
+	return must(clientv3.New(config))
 }
 
 func check(err error) {

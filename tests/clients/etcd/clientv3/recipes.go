@@ -28,7 +28,7 @@ type sessions []*concurrency.Session
 func runRecipes(addresses []string) {
 	var all sessions
 	for _, address := range addresses {
-		client := must(clientv3.New(clientv3.Config{Endpoints: []string{address}, Context: ctx}))
+		client := newClient(address)
 		all = append(all, must(concurrency.NewSession(client)))
 	}
 	tests := []func(sessions){

@@ -4,6 +4,7 @@ use super::progress::{Goal, Progress};
 use checker::partitioned_log::Event;
 use std::fs::File;
 use std::io::{BufWriter, Write};
+use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 use tests::TEST_TIMEOUT;
@@ -28,10 +29,14 @@ pub(crate) struct Workload {
 }
 
 impl Workload {
-    pub(crate) fn start(brokers: &[String], seed: u64) -> Self {
+    pub(crate) fn start(brokers: &[String], seed: u64, authority: &Path, token: &str) -> Self {
         let python = std::env::var_os("FLOTILLA_TEST_KAFKA_PYTHON").unwrap_or_else(|| "python3".into());
         let mut command = Command::new(python);
         command.args(["-B", &test_support::in_package(SCRIPT), &brokers.join(","), &seed.to_string()]);
+        command.env("FLOTILLA_TOKEN", token);
+        if std::env::var_os("FLOTILLA_TEST_PLAINTEXT").is_none_or(|value| value != "1") {
+            command.env("FLOTILLA_CA_FILE", authority);
+        }
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
         let mut process = command.spawn().expect("Python can be started");
         let (sender, history) = watch::channel(Vec::new());

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
+from unittest.mock import patch
 
+from . import security
 from .network import fetch, is_ok
 from .processes import Process, Sandbox
 
@@ -43,7 +46,10 @@ class Cluster(Sandbox):
         return [self.address(listener, node) for node in self.ids]
 
     def url(self, path: str, node: int = 1) -> str:
-        return f"http://{self.address('http', node)}{path}"
+        return self.origin("http", node) + path
+
+    def origin(self, listener: str, node: int = 1) -> str:
+        return f"{security.scheme()}://{self.address(listener, node)}"
 
     def data_folder(self, node: int) -> Path:
         return self.folder / f"n{node}"
@@ -72,9 +78,40 @@ class Cluster(Sandbox):
             self.nodes[node] = self.start(self.binary, "server", *flags, **options)
         self.wait_until("the nodes are ready", self.is_ready)
 
-    def start_test_nodes(self, settings: Sequence[str] = (), tokens: str | None = None) -> None:
-        """The nodes use few threads, because tests share a machine, and print their errors among the test's output."""
+    def start_test_nodes(
+        self, settings: Sequence[str] = (), tokens: str | None = None, always_secure: bool = False
+    ) -> None:
+        """The nodes require TLS and tokens, and this process and its children trust them until the cluster ends.
+
+        The plaintext run has no TLS, and tokens only as `tokens` says, unless the cluster is `always_secure`.
+        The nodes use few threads, because tests share a machine, and print their errors among the test's output.
+        """
+        self.cleanup.enter_context(patch.dict(os.environ))
+        for name in ("FLOTILLA_CA_FILE", "FLOTILLA_TOKEN", "FLOTILLA_TOKEN_FILE"):
+            os.environ.pop(name, None)
+        if always_secure or not security.IS_PLAINTEXT_RUN:
+            folder, tokens = security.certificates(self.binary), "required"
+            os.environ.update(dict.fromkeys(security.CA_VARIABLES, f"{folder}/authority.pem"))
+            files = {"authority": "authority", "certificate": "node", "key": "node-key"}
+            settings = [
+                "tls.mode=required",
+                *(f"tls.{name}={folder}/{file}.pem" for name, file in files.items()),
+                *settings,
+            ]
         self.start_nodes(["worker_threads=2", "log=error", *settings], tokens, stderr=None)
+
+    def log_in(self, *services: str, keys: str | None = None) -> None:
+        """Gives the clients of a secure cluster a token that may write only to these services and keys."""
+        if security.authority():
+            limits = [f"--service={service}" for service in services] + ([f"--keys={keys}"] if keys else [])
+            os.environ["FLOTILLA_TOKEN"] = self.command("token", "create", "client", "--role=write", *limits).strip()
+
+    def admin_token(self) -> str | None:
+        return self.token_file.read_text().strip() if self.token_file.exists() else None
+
+    def inspect(self, path: str, node: int = 1) -> bytes:
+        """A GET as the admin."""
+        return fetch("GET", self.url(path, node), headers=security.bearer(self.admin_token()))
 
     def start_dev(self, **options: Any) -> None:
         """Starts all nodes in one `flotilla dev`, which chooses all ports but those for HTTP."""
@@ -88,7 +125,7 @@ class Cluster(Sandbox):
         return not self.token_file.exists() or self.try_command("token", "list").returncode == 0
 
     def metric(self, node: int, name: str) -> float:
-        lines = fetch("GET", self.url("/metrics", node)).decode().splitlines()
+        lines = self.inspect("/metrics", node).decode().splitlines()
         return next(float(line.split()[1]) for line in lines if line.startswith(f"{name} "))
 
     def try_command(self, *words: str) -> subprocess.CompletedProcess[str]:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import socket
 from urllib.error import HTTPError
-from urllib.request import ProxyHandler, Request, build_opener
+from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
+from . import security
 from .wait import TIMEOUT_S
 
 # It ignores the proxies that the environment names.
@@ -29,9 +30,16 @@ def request(
     headers: dict[str, str] | None = None,
     timeout_s: float = TIMEOUT_S,
 ) -> tuple[int, bytes]:
-    """Returns the response's status and body. Raises OSError if there is no response."""
+    """Returns the response's status and body. Raises OSError if there is no response.
+
+    Only flotilla's nodes serve HTTPS here, and they get the client's token unless the headers have another.
+    """
+    opener, headers = OPENER, headers or {}
+    if url.startswith("https:"):
+        opener = build_opener(ProxyHandler({}), HTTPSHandler(context=security.context()))
+        headers = security.bearer() | headers
     try:
-        with OPENER.open(Request(url, body, headers or {}, method=method), timeout=timeout_s) as response:
+        with opener.open(Request(url, body, headers, method=method), timeout=timeout_s) as response:
             return response.status, response.read()
     except HTTPError as error:
         return error.code, error.read()

@@ -14,6 +14,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, TypeVar
 
+from . import security
 from .wait import wait_for
 
 SomeSandbox = TypeVar("SomeSandbox", bound="Sandbox")
@@ -103,6 +104,7 @@ class Sandbox:
             "HOME": str(self.folder),
             "PYTHONDONTWRITEBYTECODE": "1",
             "AWS_EC2_METADATA_DISABLED": "true",
+            **security.variables(),
         }
 
 

@@ -1,15 +1,23 @@
-"""A cluster whose peer traffic passes a relay, which can cut one node off or slow all down. It does not work with TLS."""
+"""A cluster whose peer traffic passes a relay, which can cut one node off or slow all down.
+
+The relay must read which node calls, so it ends TLS on both sides with the nodes' certificate.
+"""
 
 from __future__ import annotations
 
+import asyncio
 import multiprocessing
-import socket
-import threading
-import time
-from contextlib import suppress
+import ssl
+from asyncio import StreamReader, StreamWriter
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
+from typing import Any
 
+from . import security
 from .cluster import Cluster
+from .tunnel import copy_stream
 
 # Where a connection's first frame has the id of the calling node.
 CALLER = slice(37, 45)
@@ -22,9 +30,12 @@ class RelayedCluster(Cluster):
         super().__init__(binary, ports)
         self.victim = multiprocessing.RawValue("b")
         self.delay_s = multiprocessing.RawValue("d")
-        relay = multiprocessing.get_context("fork").Process(target=self._run_relay)
+
+    def start_nodes(self, settings: Sequence[str] = (), tokens: str | None = None, **options: Any) -> None:
+        relay = multiprocessing.get_context("fork").Process(target=lambda: asyncio.run(self._run_relay()))
         relay.start()
         self.cleanup.callback(relay.kill)
+        super().start_nodes(settings, tokens, **options)
 
     def host(self, node: int) -> str:
         return f"127.0.0.{10 + node}"
@@ -47,33 +58,34 @@ class RelayedCluster(Cluster):
         """Holds each piece of all peer traffic for so long."""
         self.delay_s.value = delay_s
 
-    def _run_relay(self) -> None:
+    def _node_context(self, purpose: ssl.Purpose) -> ssl.SSLContext | None:
+        if not security.authority():
+            return None
+        context, folder = (
+            ssl.create_default_context(purpose, cafile=security.authority()),
+            security.certificates(self.binary),
+        )
+        context.load_cert_chain(folder / "node.pem", folder / "node-key.pem")
+        return context
+
+    async def _run_relay(self) -> None:
+        tls = self._node_context(ssl.Purpose.CLIENT_AUTH)
         for node in self.ids:
-            threading.Thread(target=self._accept, args=(node,)).start()
-        threading.Event().wait()
+            await asyncio.start_server(partial(self._relay, node), self.host(node), self.ports["peer"], ssl=tls)
+        await asyncio.Event().wait()
 
-    def _accept(self, node: int) -> None:
-        with socket.create_server((self.host(node), self.ports["peer"])) as listener:
-            while True:
-                threading.Thread(target=self._relay, args=(listener.accept()[0], node)).start()
+    async def _relay(self, node: int, from_caller: StreamReader, to_caller: StreamWriter) -> None:
+        with suppress(OSError, EOFError), closing(to_caller):
+            tls = self._node_context(ssl.Purpose.SERVER_AUTH)
+            hello = await from_caller.readexactly(CALLER.stop)
+            from_called, to_called = await asyncio.open_connection(self.host(node), self.ports["peer"] + 1, ssl=tls)
+            hold = partial(self._hold, {node, int.from_bytes(hello[CALLER], "little")} - {0})
+            await hold()
+            to_called.write(hello)
+            await asyncio.gather(copy_stream(from_caller, to_called, hold), copy_stream(from_called, to_caller, hold))
 
-    def _relay(self, caller: socket.socket, node: int) -> None:
-        with suppress(OSError), caller, socket.create_connection((self.host(node), self.ports["peer"] + 1)) as called:
-            hello = caller.recv(CALLER.stop, socket.MSG_WAITALL)
-            nodes = {node, int.from_bytes(hello[CALLER], "little")} - {0}
-            for end in (caller, called):
-                end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            threading.Thread(target=self._copy, args=(called, caller, b"", nodes)).start()
-            self._copy(caller, called, hello, nodes)
-
-    def _copy(self, source: socket.socket, target: socket.socket, data: bytes, nodes: set[int]) -> None:
-        with suppress(OSError):
-            while data := data or source.recv(1 << 16):
-                while self.victim.value in nodes:
-                    time.sleep(0.05)
-                if self.delay_s.value:
-                    time.sleep(self.delay_s.value)
-                target.sendall(data)
-                data = b""
-        with suppress(OSError):
-            target.shutdown(socket.SHUT_WR)
+    async def _hold(self, nodes: set[int]) -> None:
+        while self.victim.value in nodes:
+            await asyncio.sleep(0.05)
+        if self.delay_s.value:
+            await asyncio.sleep(self.delay_s.value)
