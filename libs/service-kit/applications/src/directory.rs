@@ -11,7 +11,7 @@ const KEY: &str = "applications";
 const APPLICATIONS_MAX: usize = 1_000;
 
 /// Database 0 stays with the clients that select none.
-const REDIS_DATABASES: Range<u16> = 1..16;
+pub(crate) const REDIS_DATABASES: Range<u16> = 1..16;
 
 /// The records as they were read.
 pub(crate) struct ApplicationDirectory {
@@ -64,10 +64,7 @@ impl ApplicationDirectory {
         }
         match client.space(APPLICATIONS_SPACE).put_if(KEY, to_json(&self.records), self.unchanged).await {
             Ok(_) => Ok(true),
-            // The node may not know yet of a space that was just created.
-            Err(Error::VersionMismatch { .. } | Error::Rejected { code: Code::UnknownSpace, .. }) => {
-                Ok(false)
-            }
+            Err(Error::VersionMismatch { .. }) => Ok(false),
             Err(error) => Err(error),
         }
     }

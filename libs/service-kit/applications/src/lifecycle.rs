@@ -3,9 +3,9 @@
 use crate::addresses::EndpointKind;
 use crate::application::ApplicationState::{Creating, Deleted, Deleting, Ready};
 use crate::application::{Application, ApplicationState, parse_application_name, redis_space};
-use crate::directory::ApplicationDirectory;
+use crate::directory::{ApplicationDirectory, REDIS_DATABASES};
 use crate::domains::RouteEdit;
-use crate::resources::{ensure_bucket, ensure_space, existing_data, list_spaces};
+use crate::resources::{ensure_bucket, ensure_space, existing_data, has_space};
 use crate::settings::{discover, settings_path};
 use access::{APPLICATIONS_SPACE, ServiceScope};
 use client::Client;
@@ -158,7 +158,9 @@ impl<'a> ApplicationAdmin<'a> {
         }
         let record = self.reserve(change, may_create).await?;
         ensure_space(self.client, &record.space()).await?;
-        if self.runs_s3().await? {
+        // Trying the route of a service that is off would wait for the nodes that are down.
+        let addresses = discover(self.client, self.name).await?.addresses;
+        if addresses.iter().any(|at| at.kind == EndpointKind::S3) {
             for bucket in &record.buckets {
                 ensure_bucket(self.client, bucket).await?;
             }
@@ -242,30 +244,20 @@ impl<'a> ApplicationAdmin<'a> {
 
     /// A database has a space from its first use on.
     async fn choose_database(self, directory: &ApplicationDirectory) -> Result<u16, Failure> {
-        let (spaces, reach) = (list_spaces(self.client).await?, self.reach_of_tokens().await?);
+        let mut used = Vec::new();
+        for database in REDIS_DATABASES {
+            if has_space(self.client, &redis_space(database)).await? {
+                used.push(u32::from(database));
+            }
+        }
+        let reach = self.reach_of_tokens().await?;
         let scopes = reach.as_object().into_iter().flat_map(|tokens| tokens.values()).flat_map(scopes_of);
-        let granted =
-            Vec::from_iter(scopes.filter_map(|scope| scope.parse::<ServiceScope>().ok()?.redis_database()));
-        let is_used =
-            |database: u16| spaces.contains(&redis_space(database)) || granted.contains(&database.into());
-        directory.free_database(&is_used).ok_or_else(|| {
+        used.extend(scopes.filter_map(|scope| scope.parse::<ServiceScope>().ok()?.redis_database()));
+        directory.free_database(&|database| used.contains(&u32::from(database))).ok_or_else(|| {
             Failure::from_error(
                 "every Redis database has an owner or data: say --no-redis, or free one with `flotilla space delete redis.NUMBER`",
             )
         })
-    }
-
-    /// Whether a node runs S3. Trying its route would wait for the nodes that are down.
-    async fn runs_s3(self) -> Result<bool, Failure> {
-        let mut retries = self.client.conflict_retries("read the new application");
-        loop {
-            retries.begin_attempt().await?;
-            match discover(self.client, self.name).await {
-                // The node does not know the space of the records yet.
-                Err(Failure::Missing(_)) => {}
-                settings => return Ok(settings?.addresses.iter().any(|at| at.kind == EndpointKind::S3)),
-            }
-        }
     }
 
     async fn advance(

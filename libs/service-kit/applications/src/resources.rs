@@ -1,7 +1,7 @@
 //! Finds and creates the spaces and buckets under an application's names.
 
 use crate::application::{Application, redis_space};
-use client::{Client, Error, Range};
+use client::{Client, Code, Error, Range};
 use service_cli::{Failure, RouteCall};
 use service_recipes::missing_space_as_empty;
 
@@ -11,12 +11,6 @@ const TOPIC_KEYS: (&str, &str) = ("flotilla-log", "topic/{topics}/");
 
 /// A message lists no more buckets or topics.
 const LISTED_MAX: usize = 20;
-
-pub(crate) async fn list_spaces(client: &Client) -> Result<Vec<String>, Failure> {
-    let listed = RouteCall::get("/v1/spaces").send(client).await?;
-    let spaces = listed["spaces"].as_array().into_iter().flatten();
-    Ok(spaces.filter_map(|space| space["name"].as_str()).map(str::to_owned).collect())
-}
 
 pub(crate) async fn ensure_space(client: &Client, name: &str) -> Result<(), Failure> {
     if has_space(client, name).await? {
@@ -29,8 +23,14 @@ pub(crate) async fn ensure_space(client: &Client, name: &str) -> Result<(), Fail
     }
 }
 
-async fn has_space(client: &Client, name: &str) -> Result<bool, Error> {
-    missing_space_as_empty(client.space(name).get("any").await.map(|_| true))
+/// A node asks the controller before it denies a space, whereas its list of spaces may lag.
+pub(crate) async fn has_space(client: &Client, name: &str) -> Result<bool, Error> {
+    match client.space(name).get("any").await {
+        // A closed space refuses even an admin.
+        Ok(_) | Err(Error::Rejected { code: Code::Forbidden, .. }) => Ok(true),
+        Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(false),
+        Err(error) => Err(error),
+    }
 }
 
 /// Without the service `s3` it does nothing: the service `files` creates a bucket with its first file.
