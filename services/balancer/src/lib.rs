@@ -128,6 +128,7 @@ impl Service for BalancerService {
 
     fn parts(&self, host: &Host) -> Parts {
         let balancer = BalancerState::new(host);
+        routes::register_metrics(&balancer);
         let config = with_state(&balancer, async |balancer, _| Err(balancer.follow_config().await.into()));
         let programs =
             with_state(&balancer, async |balancer, _| Err(balancer.follow_registry().await.into()));

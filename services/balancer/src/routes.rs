@@ -15,7 +15,7 @@ use http_routes::{MetricKind, MetricsText};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::{Admin, Read};
-use service_host::{BodyContentDoc, Host, Problem, Routes};
+use service_host::{BodyContentDoc, Host, PermissionTarget, Problem, Routes};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -26,6 +26,9 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 /// The routing table may not have an upstream yet that the caller has just added, so a drain looks for it repeatedly.
 const LOOKUPS_MAX: usize = 10;
 const LOOKUP_DELAY: Duration = Duration::from_millis(50);
+
+/// The most backends with series in `/metrics`.
+const METERED_BACKENDS_MAX: usize = 1_000;
 
 /// A configuration is returned as it was written, so a response may omit what a request may.
 const CONFIG: BodyContentDoc = BodyContentDoc::json_request_body::<RawConfigJson>();
@@ -174,7 +177,31 @@ async fn require_upstream(balancer: &BalancerState, pool: &str, address: &str) -
 }
 
 async fn get_metrics(balancer: Extension<Arc<BalancerState>>) -> ([(HeaderName, &'static str); 1], String) {
-    let status = BalancerStatus::from_balancer(&balancer);
+    (
+        [(CONTENT_TYPE, MetricsText::CONTENT_TYPE)],
+        format_metrics(&BalancerStatus::from_balancer(&balancer), usize::MAX),
+    )
+}
+
+/// Adds the balancer to the node's `/metrics`. Only a caller that may read the balancer gets the names of pools and backends.
+pub(crate) fn register_metrics(balancer: &Arc<BalancerState>) {
+    let weak = Arc::downgrade(balancer);
+    balancer.host.register_metric_families(move |caller| {
+        let Some(balancer) = weak.upgrade() else { return String::new() };
+        let may_read = caller.may(Read, PermissionTarget::Service(balancer.host.name())).is_ok();
+        format_metrics(
+            &BalancerStatus::from_balancer(&balancer),
+            if may_read { METERED_BACKENDS_MAX } else { 0 },
+        )
+    });
+}
+
+fn format_metrics(status: &BalancerStatus, backends_max: usize) -> String {
+    let mut backends = Vec::new();
+    for (pool, members) in &status.pools {
+        backends.extend(members.iter().map(|member| (pool.as_str(), member)));
+    }
+    backends.truncate(backends_max);
     type Figure = fn(&BackendStatus) -> u64;
     let families: [(&str, MetricKind, &str, Figure); 4] = [
         ("up", MetricKind::Gauge, "Whether the backend receives requests.", |member| {
@@ -190,10 +217,8 @@ async fn get_metrics(balancer: Extension<Arc<BalancerState>>) -> ([(HeaderName, 
     for (name, kind, help, figure) in families {
         let name = format!("flotilla_balancer_backend_{name}");
         page.family(&name, kind, help);
-        for (pool, members) in &status.pools {
-            for member in members {
-                page.sample(&name, &[("pool", pool), ("backend", &member.backend)], figure(member));
-            }
+        for &(pool, member) in &backends {
+            page.sample(&name, &[("pool", pool), ("backend", &member.backend)], figure(member));
         }
     }
     let name = "flotilla_balancer_refused_total";
@@ -203,5 +228,5 @@ async fn get_metrics(balancer: Extension<Arc<BalancerState>>) -> ([(HeaderName, 
     }
     let name = "flotilla_balancer_connections_total";
     page.single(name, MetricKind::Counter, "Accepted connections.", status.connections);
-    ([(CONTENT_TYPE, MetricsText::CONTENT_TYPE)], page.into_string())
+    page.into_string()
 }

@@ -79,6 +79,7 @@ impl Service for Files {
             .task(Objects::sweeper_task())
             .task(Task::on_every_node("expire-transfers", expiry::expire_transfers))
             .task(usage::metering_task(host))
+            .task(service_host::cluster_metrics_task())
             .page(page::console_page())
     }
 }

@@ -131,7 +131,7 @@ pub(crate) fn metering_task(host: &Host) -> Task {
         ("bucket_bytes", "Bytes of a bucket's files, old versions and unfinished uploads", &metrics.bytes),
         ("bucket_quota_bytes", "The quota of a bucket that has one", &metrics.quota_bytes),
     ] {
-        host.register_metric(name, help, gauges.clone());
+        host.register_cluster_metric(name, help, gauges.clone(), |_| true);
     }
     Task::on_every_node("count-buckets", with_state(&metrics, UsageMetrics::run))
 }

@@ -24,10 +24,12 @@ use parameters::{END, LIMIT, MATCH, Parameter, Parameters, QUERY, START, STEP, T
 use parameters::{LIMIT_PER_METRIC, METRIC};
 use response::success;
 use serde_json::json;
-use service_host::{BodyContentDoc, BodyFormats, BudgetHolder, Host, MemoryClass, Right, RouteDoc, Routes};
+use service_host::{
+    BodyContentDoc, BodyFormats, BudgetHolder, Caller, Host, MemoryClass, Right, RouteDoc, Routes,
+};
 use service_metrics_definitions::BlockingWorkPermit;
 use service_promql::{QUERY_TIMEOUT, QueryError};
-use service_series::MemoryMeter;
+use service_series::{HiddenNodeMetrics, MemoryMeter};
 use tokio::sync::Semaphore;
 
 /// The version of Prometheus whose API and language this is. Clients choose their requests by it.
@@ -54,6 +56,7 @@ enum Endpoint {
 struct ApiRequest {
     endpoint: Endpoint,
     host: Host,
+    hidden: HiddenNodeMetrics,
     holder: BudgetHolder,
     uri: Uri,
     form: Bytes,
@@ -77,9 +80,10 @@ pub(crate) fn add_routes(mut routes: Routes) -> Routes {
     for (endpoint, path, [get_id, post_id], summary) in FORM_ROUTES {
         let posted = endpoint.clone();
         let post = move |State(host): State<Host>,
+                         Extension(caller): Extension<Caller>,
                          Extension(holder): Extension<BudgetHolder>,
                          uri: Uri,
-                         form: Bytes| posted.respond(host, holder, uri, form);
+                         form: Bytes| posted.respond(host, caller, holder, uri, form);
         routes = routes
             .route(&format!("POST /api/v1/{path}"), Right::Read, post, post_id, summary)
             .body_formats(
@@ -95,9 +99,10 @@ pub(crate) fn add_routes(mut routes: Routes) -> Routes {
     let routes = add_get_route(routes, Endpoint::BuildInfo, "status/buildinfo", "getBuildInfo", summary);
     let values =
         |State(host): State<Host>,
+         Extension(caller): Extension<Caller>,
          Extension(holder): Extension<BudgetHolder>,
          Path(name): Path<String>,
-         uri: Uri| { Endpoint::LabelValues(name).respond(host, holder, uri, Bytes::new()) };
+         uri: Uri| { Endpoint::LabelValues(name).respond(host, caller, holder, uri, Bytes::new()) };
     let line = "GET /api/v1/label/{name}/values";
     let routes = routes.route(line, Right::Read, values, "listLabelValues", "List the values of a label");
     health::add_routes(deletion::add_routes(document_get_route(routes, Endpoint::Labels.parameters())))
@@ -111,9 +116,10 @@ fn add_get_route(
     summary: &'static str,
 ) -> Routes {
     let parameters = endpoint.parameters();
-    let get = move |State(host): State<Host>, Extension(holder): Extension<BudgetHolder>, uri: Uri| {
-        endpoint.respond(host, holder, uri, Bytes::new())
-    };
+    let get = move |State(host): State<Host>,
+                    Extension(caller): Extension<Caller>,
+                    Extension(holder): Extension<BudgetHolder>,
+                    uri: Uri| { endpoint.respond(host, caller, holder, uri, Bytes::new()) };
     document_get_route(
         routes.route(&format!("GET /api/v1/{path}"), Right::Read, get, id, summary),
         parameters,
@@ -149,8 +155,22 @@ impl Endpoint {
     }
 
     /// A page that fails after the first breaks the response, so that no client takes a part for the whole.
-    async fn respond(self, host: Host, holder: BudgetHolder, uri: Uri, form: Bytes) -> Response {
-        let request = ApiRequest { endpoint: self, host, holder, uri, form };
+    async fn respond(
+        self,
+        host: Host,
+        caller: Caller,
+        holder: BudgetHolder,
+        uri: Uri,
+        form: Bytes,
+    ) -> Response {
+        let request = ApiRequest {
+            endpoint: self,
+            host,
+            hidden: HiddenNodeMetrics::for_caller(&caller),
+            holder,
+            uri,
+            form,
+        };
         let (response, cursor) = match request.read_page(PageCursor::default()).await {
             Ok((response, cursor)) if cursor.after.is_some() => (response, cursor),
             Ok((response, _)) => return response,
@@ -226,15 +246,19 @@ impl ApiRequest {
         meter: &MemoryMeter,
         cursor: &mut PageCursor,
     ) -> Result<Response, ApiError> {
-        let host = &self.host;
+        let (host, hidden) = (&self.host, self.hidden);
         match &self.endpoint {
-            Endpoint::Query => queries::instant_query(host, parameters, slot, meter, cursor).await,
-            Endpoint::QueryRange => queries::range_query(host, parameters, slot, meter, cursor).await,
+            Endpoint::Query => queries::instant_query(host, hidden, parameters, slot, meter, cursor).await,
+            Endpoint::QueryRange => queries::range_query(host, hidden, parameters, slot, meter, cursor).await,
             Endpoint::QueryExemplars => queries::exemplar_query(parameters, slot, meter).await,
-            Endpoint::Series => label_search::list_series(host, parameters, slot, meter, cursor).await,
-            Endpoint::Labels => label_search::list_label_names(host, parameters, slot, meter, cursor).await,
+            Endpoint::Series => {
+                label_search::list_series(host, hidden, parameters, slot, meter, cursor).await
+            }
+            Endpoint::Labels => {
+                label_search::list_label_names(host, hidden, parameters, slot, meter, cursor).await
+            }
             Endpoint::LabelValues(name) => {
-                label_search::list_label_values(host, name, parameters, slot, meter, cursor).await
+                label_search::list_label_values(host, hidden, name, parameters, slot, meter, cursor).await
             }
             Endpoint::Metadata => success(meter, &json!({})),
             Endpoint::BuildInfo => build_info(meter),

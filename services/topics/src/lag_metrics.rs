@@ -44,7 +44,7 @@ pub(crate) fn register(host: &Host) -> Task {
         (LagFigure::IsComplete, "consumer_lag_complete", "Whether the lag of every group is reported"),
     ] {
         let may_see = |caller: &Caller| caller.may_access_topic(Right::Read, "").is_ok();
-        host.register_restricted_metric(name, help, LagGauge { state: state.clone(), figure }, may_see);
+        host.register_cluster_metric(name, help, LagGauge { state: state.clone(), figure }, may_see);
     }
     Task::on_every_node("measure-lag", with_state(&state, measure_while_scraped))
 }

@@ -77,6 +77,7 @@ impl Service for TopicsService {
             .task(Task::on_every_node("deliver-inboxes", inbox::deliver_inboxes))
             .task(Task::on_every_node("maintain-groups", group_expiry::maintain_groups))
             .task(lag_metrics::register(host))
+            .task(service_host::cluster_metrics_task())
             .page(page::page())
     }
 }

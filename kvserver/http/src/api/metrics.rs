@@ -1,4 +1,4 @@
-//! `/metrics`: the HTTP server's and the node's metrics.
+//! `/metrics`: the HTTP server's, the node's and its services' metrics.
 
 use crate::http::context::RequestContext;
 use crate::http::response::{self, Response};
@@ -33,12 +33,17 @@ async fn get_metrics(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (name, help) = ("flotilla_http_connections_max", "Connections that are served at once.");
     page.single(name, MetricKind::Gauge, help, server.config.connections_max);
     http_routes::write_refusal_metrics(&server.refusals, &mut page);
+    let paths = context.connection.routes.paths();
+    let services = paths.iter().find_map(|path| path.routes.first()?.metrics.clone());
+    let caller = context.caller.clone();
     let page = server
         .reader
-        .read_on_blocking_thread(|node| {
+        .read_on_blocking_thread(move |node| {
             node.metrics(&mut page);
-            page
+            let mut text = page.into_string();
+            text.extend(services.map(|services| services.format_all_services(&caller)));
+            text
         })
         .await;
-    Ok(response::response_with_body(MetricsText::CONTENT_TYPE, page.into_string()))
+    Ok(response::response_with_body(MetricsText::CONTENT_TYPE, page))
 }

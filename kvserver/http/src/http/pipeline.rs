@@ -104,6 +104,11 @@ async fn run_steps<T: HandlerOutput>(
     let took = began.elapsed();
     let latency = response.extensions().get::<LongPoll>().is_none().then_some(took);
     server.traffic.record_response(lookup.path, &head.method, response.status(), latency);
+    if let Some(route) = connection.routes.matched_route(lookup)
+        && let Some(metrics) = &route.metrics
+    {
+        metrics.record_response(response.status().as_u16(), latency.filter(|_| !route.is_long_poll));
+    }
     if let Some(unsaid) = server.slow_log.should_log(stages.busy_time(took)) {
         let (status, took_ms) = (response.status().as_u16(), took.as_millis());
         // Redact before truncating, which could leave too little of a secret to recognise.

@@ -40,7 +40,7 @@ pub use client_body::{BodyProgress, ClientBody, broken_body_problem, poll_client
 pub use doc::{BodyContentDoc, ParameterDoc, ResponseDoc, ResponseHeaderDoc, RouteDoc};
 pub use interrupted_body::interrupt_body;
 #[doc(hidden)]
-pub use metrics::{MetricKind, MetricsText};
+pub use metrics::{MetricKind, MetricsText, ServiceRouteMetrics};
 pub use openapi::generate_openapi;
 pub use permission::{RoutePermission, SIGN_IN, sign_in_redirect};
 pub use problem::{Problem, VERSION, format_etag};

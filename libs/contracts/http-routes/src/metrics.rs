@@ -1,11 +1,22 @@
 //! A page of figures that their owners count themselves, and report when they are scraped. `prometheus-client` encodes it in
 //! Prometheus' text format 0.0.4.
 
+use access::Caller;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, prometheus_text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 use std::fmt::{self, Display};
+use std::time::Duration;
+
+/// Connects the node's HTTP server, which knows no service, to the services' metrics.
+pub trait ServiceRouteMetrics: fmt::Debug + Send + Sync {
+    /// Counts a response of this route, including one with which the server refused the request. A long poll has no `latency`.
+    fn record_response(&self, status: u16, latency: Option<Duration>);
+
+    /// What all services of the node add to `/metrics` for `caller`. It never waits for the cluster.
+    fn format_all_services(&self, caller: &Caller) -> String;
+}
 
 /// A metric's type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,11 +1,13 @@
 //! The route table: which route serves a method and a path, and the 404 or 405 if none does.
 
 use crate::doc::{ParameterDoc, RouteDoc};
+use crate::metrics::ServiceRouteMetrics;
 use crate::pattern::PathPattern;
 use crate::permission::RoutePermission;
 use crate::problem::Problem;
 use axum::http::Method;
 use proto::Right;
+use std::sync::Arc;
 
 /// Methods of one path, with the permission they need, their documentation and their handler.
 #[derive(Clone, Debug)]
@@ -25,6 +27,9 @@ pub struct Route<H> {
     pub is_long_poll: bool,
     /// Whether its clients repeat a request only after a 5xx, so that 503 replaces the server's 408 and 429.
     pub retries_with_503: bool,
+    /// `None` for the node's own routes.
+    #[doc(hidden)]
+    pub metrics: Option<Arc<dyn ServiceRouteMetrics>>,
     /// Answers the request.
     pub handler: H,
 }
@@ -46,6 +51,7 @@ impl<H> Route<H> {
             is_long_running: false,
             is_long_poll: false,
             retries_with_503: false,
+            metrics: None,
             handler,
         }
     }
@@ -64,8 +70,17 @@ impl<H> Route<H> {
 
     /// Wraps the handler.
     pub fn map_handler<T>(self, wrap: impl FnOnce(H) -> T) -> Route<T> {
-        let Self { methods, path, permission, doc, is_long_running, is_long_poll, retries_with_503, handler } =
-            self;
+        let Self {
+            methods,
+            path,
+            permission,
+            doc,
+            is_long_running,
+            is_long_poll,
+            retries_with_503,
+            metrics,
+            handler,
+        } = self;
         Route {
             methods,
             path,
@@ -74,6 +89,7 @@ impl<H> Route<H> {
             is_long_running,
             is_long_poll,
             retries_with_503,
+            metrics,
             handler: wrap(handler),
         }
     }

@@ -198,6 +198,17 @@ impl Tls {
         })
     }
 
+    /// For servers that may be inside or outside the cluster: trusts the system's CAs and the cluster's current ones, and presents
+    /// no certificate.
+    #[doc(hidden)]
+    pub fn client_config_with_system_roots(self: &Arc<Self>) -> ClientConfig {
+        let tls = self.clone();
+        verifier::client_config_with_authorities(None, move || {
+            let own = tls.read_state().identity.as_ref().map(|identity| identity.self_check.roots.clone());
+            verifier::system_authorities_with(own.as_deref())
+        })
+    }
+
     /// Where the clients of [`client_config`](Self::client_config) record the certificates that they refuse. A node adopts it as its log.
     #[doc(hidden)]
     pub fn refusals(&self) -> &RefusalLog {

@@ -41,13 +41,22 @@ pub fn plaintext_client_config() -> ClientConfig {
 /// A configuration for an HTTP client of external servers, which trusts the system's CAs.
 pub fn system_roots_client_config() -> ClientConfig {
     static LOADED: OnceLock<Authorities> = OnceLock::new();
-    client_config_with_authorities(None, || LOADED.get_or_init(system_authorities).clone())
+    client_config_with_authorities(None, || LOADED.get_or_init(|| system_authorities_with(None)).clone())
 }
 
-fn system_authorities() -> Authorities {
-    let mut roots = RootCertStore::empty();
-    // Some systems ship certificates that do not parse.
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+/// The system's CAs and `further` ones.
+pub(crate) fn system_authorities_with(further: Option<&RootCertStore>) -> Authorities {
+    static SYSTEM: OnceLock<RootCertStore> = OnceLock::new();
+    let load = || {
+        let mut roots = RootCertStore::empty();
+        // Some systems ship certificates that do not parse.
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        roots
+    };
+    let mut roots = SYSTEM.get_or_init(load).clone();
+    if let Some(further) = further {
+        roots.roots.extend_from_slice(&further.roots);
+    }
     WebPkiServerVerifier::builder_with_provider(Arc::new(roots), crypto_provider()).build().ok()
 }
 

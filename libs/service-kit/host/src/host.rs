@@ -15,8 +15,9 @@ use crate::descriptors::ConnectionKind;
 use crate::environment::{HostEnvironment, LostValueSource};
 use crate::error::Failure;
 use crate::guard::Guard;
+use crate::http_client::external_http_client;
 use crate::log_tail::LogTail;
-use crate::metrics::{NodeMetrics, OperationMetrics};
+use crate::metrics::{NodeMetrics, OperationMetrics, restricted_formatter};
 use crate::page_request::ConsolePageRequest;
 use crate::pause::{PauseDetector, PausedError};
 use crate::playground::Playground;
@@ -79,7 +80,7 @@ pub(crate) struct SharedNodeState {
     pauses: Arc<PauseDetector>,
     clock: Arc<ClusterClock>,
     chunks: Option<Chunks>,
-    pub(crate) metrics: NodeMetrics,
+    pub(crate) metrics: Arc<NodeMetrics>,
     /// Set once all services have declared their parts.
     pages: OnceLock<Vec<ServiceConsolePage>>,
     pub(crate) connect_hints: OnceLock<Vec<(&'static str, ConnectHint)>>,
@@ -276,6 +277,13 @@ impl Host {
         &self.node.context.http
     }
 
+    /// [`external_http_client`], which also trusts the cluster's CA. It has none of this node's credentials.
+    #[doc(hidden)]
+    pub fn external_http_client_with_cluster_ca(&self) -> reqwest::ClientBuilder {
+        external_http_client()
+            .tls_backend_preconfigured(self.node.context.tls.client_config_with_system_roots())
+    }
+
     /// Carries requests and streams to other nodes, with this node's credentials. Unlike [`http`](Self::http), it also works on
     /// a simulated network.
     pub fn transport(&self) -> Arc<dyn Transport> {
@@ -351,7 +359,7 @@ impl Host {
         own.clone().downcast().expect("it is kept by its type")
     }
 
-    /// Exports `metric` at `/v1/services/metrics` as `flotilla_<service>_<name>`. Call it once, in [`Service::parts`](crate::Service::parts).
+    /// Exports `metric` at `/metrics` as `flotilla_<service>_<name>`. Call it once, in [`Service::parts`](crate::Service::parts).
     /// `help` gets a full stop, and a counter's name `_total`.
     pub fn register_metric(&self, name: &str, help: &str, metric: impl Metric) {
         self.node.metrics.register(self.name(), name, help, metric);
@@ -366,7 +374,31 @@ impl Host {
         metric: impl Metric,
         may_see: fn(&Caller) -> bool,
     ) {
-        self.node.metrics.register_restricted(self.name(), name, help, metric, may_see);
+        self.node.metrics.add_section(None, restricted_formatter(self.name(), name, help, metric, may_see));
+    }
+
+    /// As [`register_restricted_metric`](Self::register_restricted_metric), for a figure of the whole cluster. Only one node's
+    /// `/metrics` has it; the service must run `cluster_metrics_task`, which chooses that node.
+    #[doc(hidden)]
+    pub fn register_cluster_metric(
+        &self,
+        name: &str,
+        help: &str,
+        metric: impl Metric,
+        may_see: fn(&Caller) -> bool,
+    ) {
+        let format = restricted_formatter(self.name(), name, help, metric, may_see);
+        self.node.metrics.add_section(Some(self.name()), format);
+    }
+
+    /// Exports the families that `format` gives for a scrape's caller. It must not own a `Host`, or the node would never be freed.
+    #[doc(hidden)]
+    pub fn register_metric_families(&self, format: impl Fn(&Caller) -> String + Send + Sync + 'static) {
+        self.node.metrics.add_section(None, Box::new(format));
+    }
+
+    pub(crate) fn node_metrics(&self) -> &Arc<NodeMetrics> {
+        &self.node.metrics
     }
 
     /// The counters of one operation at a TCP listener; the host itself counts HTTP requests and datagrams. Take `name` from a

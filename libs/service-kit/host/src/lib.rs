@@ -78,6 +78,7 @@ mod log_tail;
 mod lost_shards;
 mod methods;
 mod metrics;
+mod metrics_reporter;
 mod offset_keys;
 mod page_request;
 mod paged_listing;
@@ -156,6 +157,8 @@ pub use log_tail::{LogLine, LogTail, UnrecordedLogLines};
 pub use lost_shards::{CentralKey, LostShards, ValueRewrite};
 pub use maud::Markup;
 pub use metrics::{BatchCounts, OperationMetrics, OperationName};
+#[doc(hidden)]
+pub use metrics_reporter::cluster_metrics_task;
 pub use offset_keys::{LoweredOffset, OffsetKeys, PartitionEnds, PartitionHeads};
 pub use page_request::ConsolePageRequest;
 #[doc(hidden)]

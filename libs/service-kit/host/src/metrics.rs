@@ -1,6 +1,7 @@
-//! The metrics of a node's services: those that they register, and the requests at their listeners by operation.
+//! The metrics of a node's services: those that they register, and the requests at their listeners and routes by operation.
 
 use access::Caller;
+use http_routes::ServiceRouteMetrics;
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::encoding::prometheus_text;
 use prometheus_client::metrics::counter::Counter;
@@ -8,7 +9,8 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Metric, Registry};
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::fmt;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// Upper bounds of the latency buckets, in seconds.
@@ -99,11 +101,57 @@ impl BatchCounts {
 #[derive(Clone, Debug)]
 pub struct OperationName(pub String);
 
+/// Formats whole families for a caller; empty if the caller may not see them.
+pub(crate) type MetricFormatter = Box<dyn Fn(&Caller) -> String + Send + Sync>;
+
+/// Families that not every scrape includes, or that are computed for each.
+struct MetricSection {
+    /// Their service, if they describe the whole cluster.
+    cluster_service: Option<&'static str>,
+    format: MetricFormatter,
+}
+
+/// The page that a scrape reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MetricsPageKind {
+    /// `/metrics`, whose series add up over nodes: only one node has the figures of the whole cluster.
+    Node,
+    /// `/v1/services/metrics`, where every node has them.
+    Services,
+}
+
+/// Counts the requests of a service's route on the node's port. Its series appear with the first request.
+pub(crate) struct MountedRouteMetrics {
+    pub(crate) node: Arc<NodeMetrics>,
+    pub(crate) service: &'static str,
+    pub(crate) operation: &'static str,
+    pub(crate) counters: OnceLock<OperationMetrics>,
+}
+
+impl ServiceRouteMetrics for MountedRouteMetrics {
+    fn record_response(&self, status: u16, latency: Option<Duration>) {
+        self.counters
+            .get_or_init(|| self.node.operation(self.service, self.operation))
+            .record_status(status, latency);
+    }
+
+    fn format_all_services(&self, caller: &Caller) -> String {
+        self.node.format_page(MetricsPageKind::Node, caller)
+    }
+}
+
+impl fmt::Debug for MountedRouteMetrics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "metrics of {} {}", self.service, self.operation)
+    }
+}
+
 /// The metrics of all services of one node.
 pub(crate) struct NodeMetrics {
     registry: Mutex<Registry>,
-    /// One registry for each metric that only some callers see.
-    restricted: Mutex<Vec<(MetricPermission, Registry)>>,
+    sections: Mutex<Vec<MetricSection>>,
+    /// By service: whether this node reports its figures of the whole cluster.
+    pub(crate) is_reporter: Mutex<BTreeMap<&'static str, bool>>,
     requests: Family<Labels, Counter>,
     errors: Family<Labels, Counter>,
     latency: Family<Labels, Histogram>,
@@ -116,19 +164,15 @@ impl Default for NodeMetrics {
         let (requests, errors) = (Family::default(), Family::default());
         let latency: Family<Labels, Histogram> = Family::new_with_constructor(|| Histogram::new(BUCKETS_S));
         let mut registry = Registry::with_prefix(PREFIX);
-        registry.register(
-            "service_requests",
-            "Requests answered at the service's own ports",
-            requests.clone(),
-        );
+        registry.register("service_requests", "Requests that the service answered", requests.clone());
         registry.register("service_errors", "Requests that failed or were refused", errors.clone());
         registry.register(
             "service_request_seconds",
             "Time to the response, without long polls",
             latency.clone(),
         );
-        let (restricted, operations) = Default::default();
-        Self { registry: registry.into(), restricted, requests, errors, latency, operations }
+        let (sections, is_reporter, operations) = Default::default();
+        Self { registry: registry.into(), sections, is_reporter, requests, errors, latency, operations }
     }
 }
 
@@ -137,17 +181,8 @@ impl NodeMetrics {
         self.registry.lock().register(format!("{service}_{name}"), help, metric);
     }
 
-    pub(crate) fn register_restricted(
-        &self,
-        service: &str,
-        name: &str,
-        help: &str,
-        metric: impl Metric,
-        may_see: MetricPermission,
-    ) {
-        let mut registry = Registry::with_prefix(PREFIX);
-        registry.register(format!("{service}_{name}"), help, metric);
-        self.restricted.lock().push((may_see, registry));
+    pub(crate) fn add_section(&self, cluster_service: Option<&'static str>, format: MetricFormatter) {
+        self.sections.lock().push(MetricSection { cluster_service, format });
     }
 
     pub(crate) fn operation(&self, service: &'static str, name: &str) -> OperationMetrics {
@@ -168,12 +203,39 @@ impl NodeMetrics {
     }
 
     /// What `caller` may see, in Prometheus' text format, version 0.0.4.
-    pub(crate) fn encode(&self, page: &mut String, caller: &Caller) -> std::fmt::Result {
-        prometheus_text::encode(page, &self.registry.lock())?;
-        let restricted = self.restricted.lock();
-        let mut visible = restricted.iter().filter(|(may_see, _)| may_see(caller));
-        visible.try_for_each(|(_, registry)| prometheus_text::encode(page, registry))
+    pub(crate) fn format_page(&self, kind: MetricsPageKind, caller: &Caller) -> String {
+        let mut page = format_registry(&self.registry.lock());
+        let is_reporter = |service: &'static str| self.is_reporter.lock().get(service) == Some(&true);
+        for section in &*self.sections.lock() {
+            if kind == MetricsPageKind::Services || section.cluster_service.is_none_or(is_reporter) {
+                page.push_str(&(section.format)(caller));
+            }
+        }
+        page
     }
+}
+
+/// Formats `metric` for the callers that may see it.
+pub(crate) fn restricted_formatter(
+    service: &str,
+    name: &str,
+    help: &str,
+    metric: impl Metric,
+    may_see: MetricPermission,
+) -> MetricFormatter {
+    let mut registry = Registry::with_prefix(PREFIX);
+    registry.register(format!("{service}_{name}"), help, metric);
+    Box::new(move |caller| if may_see(caller) { format_registry(&registry) } else { String::new() })
+}
+
+/// Empty if a metric fails, which must not cost the node its other metrics.
+fn format_registry(registry: &Registry) -> String {
+    let mut text = String::new();
+    if prometheus_text::encode(&mut text, registry).is_err() {
+        tracing::error!("a service's metric cannot be encoded, so some metrics are missing");
+        text.clear();
+    }
+    text
 }
 
 #[cfg(test)]
@@ -192,8 +254,7 @@ mod tests {
         }
         (0..OPERATIONS_MAX + 7)
             .for_each(|number| metrics.operation("chat", &number.to_string()).record(false, None));
-        let mut page = String::new();
-        metrics.encode(&mut page, &Caller::Anybody).unwrap();
+        let page = metrics.format_page(MetricsPageKind::Node, &Caller::Anybody);
         for line in [
             "flotilla_chat_bans_total 0",
             r#"flotilla_service_requests_total{service="s3",operation="Get"} 2"#,
@@ -206,5 +267,20 @@ mod tests {
         ] {
             assert!(page.lines().any(|shown| shown == line), "{line}");
         }
+    }
+
+    /// Only the reporter's `/metrics` has a figure of the whole cluster, and only for a caller that may see it.
+    #[test]
+    fn one_node_reports_the_cluster() {
+        let metrics = NodeMetrics::default();
+        let may_see = |caller: &Caller| *caller == Caller::Anybody;
+        let lag = restricted_formatter("topics", "lag", "Lag", Counter::<u64>::default(), may_see);
+        metrics.add_section(Some("topics"), lag);
+        let has_lag = |kind, caller: Caller| metrics.format_page(kind, &caller).contains("topics_lag");
+        assert!(has_lag(MetricsPageKind::Services, Caller::Anybody));
+        assert!(!has_lag(MetricsPageKind::Node, Caller::Anybody));
+        metrics.is_reporter.lock().insert("topics", true);
+        assert!(has_lag(MetricsPageKind::Node, Caller::Anybody));
+        assert!(!has_lag(MetricsPageKind::Node, Caller::Nobody));
     }
 }

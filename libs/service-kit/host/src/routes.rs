@@ -5,6 +5,7 @@ use crate::auth::OWN_NAME;
 use crate::boxed_handler::BoxedHandler;
 use crate::host::Host;
 use crate::methods::{accepted_methods, method_filter};
+use crate::metrics::MountedRouteMetrics;
 use crate::scan_memory::OversizedScans;
 use crate::unread_input::{BufferedInput, RouteInputSpec};
 use access::Caller;
@@ -19,6 +20,7 @@ use http_routes::{
 use http_routes::{ResponseBodyDoc, ResponseDoc, RouteDoc, ServiceRoute};
 use proto::{ProblemCode, Right};
 use schemars::JsonSchema;
+use std::sync::{Arc, OnceLock};
 
 /// The default body limit of a route, in bytes.
 pub const BODY_BYTES_MAX: usize = 1 << 20;
@@ -346,6 +348,15 @@ impl UnmountedRoute {
         route.is_long_running = self.is_long_running;
         route.is_long_poll = self.is_long_poll;
         route.retries_with_503 = self.adapter.retries_with_503;
+        // `flotilla_http_requests_total` already has series for each route.
+        let operation = match self.needs {
+            _ if is_page => "page",
+            Right::Read => "api_read",
+            Right::Write | Right::Admin => "api_write",
+        };
+        let (node, service) = (host.node_metrics().clone(), host.name());
+        route.metrics =
+            Some(Arc::new(MountedRouteMetrics { node, service, operation, counters: OnceLock::new() }));
         route
     }
 

@@ -11,6 +11,7 @@ use crate::environment::HostEnvironment;
 use crate::guard::Guard;
 use crate::host::{Host, NodeContext, ServiceConsolePage, SharedNodeState};
 use crate::listener::Listener;
+use crate::metrics::MetricsPageKind;
 use crate::route_table::RouteList;
 use crate::routes::{Routes, disabled_service_routes, rejecting_route};
 use crate::service::{LoadedCheck, Parts, Service};
@@ -31,7 +32,6 @@ use http_routes::{Problem, ServiceRoute, into_router};
 use parking_lot::Mutex;
 use prometheus_client::encoding::prometheus_text;
 use proto::Right::Read;
-use proto::{Code, Error};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
@@ -415,13 +415,10 @@ fn status_routes(
 ) -> Routes {
     let (counted, measured) = (parts.clone(), node.clone());
     let list = async move || Json(PartStatusList { parts: collect_statuses(&parts) });
+    node.metrics.add_section(None, Box::new(move |_| format_metrics(&collect_statuses(&counted))));
     let metrics = async move |caller: Extension<Caller>| {
-        let mut page = format_metrics(&collect_statuses(&counted));
-        measured
-            .metrics
-            .encode(&mut page, &caller)
-            .map_err(|_| Problem::from(Error::new(Code::Internal, "a service's metric cannot be encoded")))?;
-        Ok::<_, Problem>(([(CONTENT_TYPE, prometheus_text::CONTENT_TYPE)], page))
+        let page = measured.metrics.format_page(MetricsPageKind::Services, &caller);
+        ([(CONTENT_TYPE, prometheus_text::CONTENT_TYPE)], page)
     };
     let clock = async move || Json(node.clock().own_clock());
     Routes::new()

@@ -4,16 +4,17 @@ use super::trace::GraphTrace;
 use super::window::{HOUR_MS, MINUTE_MS, TimeWindow, check_duration};
 use crate::panel_query::PanelQuery;
 use axum::Json;
-use axum::extract::{Query, State};
+use axum::extract::{Extension, Query, State};
 use common::btree::CollectBTree;
 use common::sort::SortIndirect;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_host::{BudgetHolder, Host, MemoryClass, Problem};
+use service_host::{BudgetHolder, Caller, Host, MemoryClass, Problem};
 use service_metrics_definitions::BlockingWorkPermit;
 use service_promql::{Matrix, QUERY_TIMEOUT, QueryError};
 use service_series::{
-    Labels, Matcher, MemoryCharge, MemoryMeter, Selection, Series, SeriesReader, SeriesStore,
+    HiddenNodeMetrics, Labels, Matcher, MemoryCharge, MemoryMeter, Selection, Series, SeriesReader,
+    SeriesStore,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -78,19 +79,24 @@ type GraphTraces = BTreeMap<Labels, GraphTrace>;
 
 pub(super) async fn get_graph(
     State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
     Query(parameters): Query<GraphParams>,
 ) -> Result<Json<GraphResult>, Problem> {
-    compute_graph(&host, parameters).await.map(Json)
+    compute_graph(&host, &caller, parameters).await.map(Json)
 }
 
-pub(super) async fn compute_graph(host: &Host, parameters: GraphParams) -> Result<GraphResult, Problem> {
+pub(super) async fn compute_graph(
+    host: &Host,
+    caller: &Caller,
+    parameters: GraphParams,
+) -> Result<GraphResult, Problem> {
     let GraphParams { query, range_ms, to_ms, compare_ms, points, limit } = parameters;
     let points = check_count("points", points.unwrap_or(POINTS_DEFAULT), POINTS_MAX)?;
     let limit = check_count("limit", limit.unwrap_or(LIMIT_DEFAULT), LIMIT_MAX)?;
     let compare_ms = compare_ms.map(|ms| check_duration("compare_ms", ms)).transpose()?;
 
     let slot = BudgetHolder::wait_for_turn(BlockingWorkPermit::acquire(&GRAPH_SLOTS)).await;
-    let reader = SeriesStore::of(host).reader().await?;
+    let reader = SeriesStore::of(host).reader().await?.without(HiddenNodeMetrics::for_caller(caller));
     // After the reader was opened, so that the range includes its newest samples.
     let now_ms = host.cluster_time().await?.agreed_unix_ms();
     let window = TimeWindow::from_parameters(range_ms, to_ms.unwrap_or(now_ms))?;

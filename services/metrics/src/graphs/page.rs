@@ -47,10 +47,13 @@ pub(super) async fn serve_asset(Path(name): Path<String>) -> Result<Response, Pr
 
 pub(super) async fn render_page(host: Host, request: ConsolePageRequest) -> Result<Markup, Failure> {
     let table = match request.query.get(TABLE_PARAMETER).cloned() {
-        Some(query) => match compute_graph(&host, GraphParams { query, ..GraphParams::default() }).await {
-            Ok(graph) => render_values(&graph),
-            Err(problem) => html! { p role="alert" { span.trouble { (problem) } } },
-        },
+        Some(query) => {
+            match compute_graph(&host, &request.caller, GraphParams { query, ..GraphParams::default() }).await
+            {
+                Ok(graph) => render_values(&graph),
+                Err(problem) => html! { p role="alert" { span.trouble { (problem) } } },
+            }
+        }
         None => html! {},
     };
     let query = request.query.get(TABLE_PARAMETER).or_else(|| request.query.get("q"));

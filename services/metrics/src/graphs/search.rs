@@ -4,13 +4,13 @@ use super::name_index::NameIndex;
 use super::suggestion::MetricSuggestion;
 use super::window::{DAY_MS, HOUR_MS, TimeWindow};
 use axum::Json;
-use axum::extract::{Query, State};
+use axum::extract::{Extension, Query, State};
 use proto::Error;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_host::{Host, MemoryClass, Problem};
+use service_host::{Caller, Host, MemoryClass, Problem};
 use service_segments::run_blocking;
-use service_series::{MemoryMeter, NAME_LABEL, SeriesStore};
+use service_series::{HiddenNodeMetrics, MemoryMeter, NAME_LABEL, SeriesStore};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
@@ -68,11 +68,13 @@ struct CachedIndex {
     memory_bytes: usize,
     is_partial: bool,
     window: TimeWindow,
+    hidden: HiddenNodeMetrics,
     expires: Instant,
 }
 
 pub(super) async fn search_metrics(
     State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
     Query(MetricSearchParams { q: text, range_ms, to_ms }): Query<MetricSearchParams>,
 ) -> Result<Json<MetricSearchResult>, Problem> {
     if text.len() > TEXT_BYTES_MAX {
@@ -83,14 +85,16 @@ pub(super) async fn search_metrics(
     }
     let now_ms = host.cluster_time().await?.agreed_unix_ms();
     let window = widen(TimeWindow::from_parameters(range_ms, to_ms.unwrap_or(now_ms))?);
+    let hidden = HiddenNodeMetrics::for_caller(&caller);
     let cache = host.shared::<NameIndexCache>();
     let mut slot = Arc::clone(&cache.0).lock_owned().await;
     let account = host.memory().account("metrics graphs", MemoryClass::Read);
-    let (cached, meter) =
-        match slot.take().filter(|cached| cached.window == window && Instant::now() < cached.expires) {
-            Some(cached) => (cached, MemoryMeter::new(&account)),
-            None => MemoryMeter::run(&account, |meter| build_index(&host, window, meter)).await?,
-        };
+    let (cached, meter) = match slot.take().filter(|cached| {
+        cached.window == window && cached.hidden == hidden && Instant::now() < cached.expires
+    }) {
+        Some(cached) => (cached, MemoryMeter::new(&account)),
+        None => MemoryMeter::run(&account, |meter| build_index(&host, window, hidden, meter)).await?,
+    };
     *slot = (cached.memory_bytes <= host.memory().cache_bytes(CACHE_BYTES)).then(|| cached.clone());
     let is_partial = cached.is_partial;
     let search = move || {
@@ -112,9 +116,10 @@ fn widen(TimeWindow { from_ms, to_ms }: TimeWindow) -> TimeWindow {
 async fn build_index(
     host: &Host,
     window: TimeWindow,
+    hidden: HiddenNodeMetrics,
     meter: MemoryMeter,
 ) -> Result<(Arc<CachedIndex>, MemoryMeter), Error> {
-    let reader = SeriesStore::of(host).reader().await?.with_meter(&meter);
+    let reader = SeriesStore::of(host).reader().await?.without(hidden).with_meter(&meter);
     let (started, room) = (Instant::now(), meter.bytes_max() / BYTES_PER_SERIES);
     let (series_max, names_max) = (SERIES_MAX.min(room), NAMES_MAX.min(2 * room));
     let series = reader.label_sets(&[], window.from_ms, window.to_ms, series_max).await?;
@@ -128,7 +133,14 @@ async fn build_index(
     let (index, _charge) = run_blocking(move || (NameIndex::new(&series, &names), charge)).await?;
     let expires = Instant::now() + (started.elapsed() * LIFETIME_FACTOR).min(LIFETIME_MAX);
     Ok((
-        Arc::new(CachedIndex { memory_bytes: index.memory_bytes(), index, is_partial, window, expires }),
+        Arc::new(CachedIndex {
+            memory_bytes: index.memory_bytes(),
+            index,
+            is_partial,
+            window,
+            hidden,
+            expires,
+        }),
         meter,
     ))
 }

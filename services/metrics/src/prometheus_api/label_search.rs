@@ -10,7 +10,7 @@ use proto::Error;
 use serde::Serialize;
 use service_host::Host;
 use service_metrics_definitions::BlockingWorkPermit;
-use service_series::{Matcher, MemoryMeter, SeriesReader, SeriesStore};
+use service_series::{HiddenNodeMetrics, Matcher, MemoryMeter, SeriesReader, SeriesStore};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -31,6 +31,7 @@ struct LabelSearch {
 
 pub(super) async fn list_series(
     host: &Host,
+    hidden: HiddenNodeMetrics,
     parameters: &Parameters,
     slot: &BlockingWorkPermit,
     meter: &MemoryMeter,
@@ -41,11 +42,12 @@ pub(super) async fn list_series(
         let found = reader.label_sets(&matchers, from_ms, to_ms, limit).await?;
         Ok(found.into_iter().map(LabelsJson).collect())
     };
-    list_union(host, parameters, slot, meter, cursor, find).await
+    list_union(host, hidden, parameters, slot, meter, cursor, find).await
 }
 
 pub(super) async fn list_label_names(
     host: &Host,
+    hidden: HiddenNodeMetrics,
     parameters: &Parameters,
     slot: &BlockingWorkPermit,
     meter: &MemoryMeter,
@@ -54,11 +56,12 @@ pub(super) async fn list_label_names(
     let find = |LabelSearch { reader, matchers, from_ms, to_ms, limit }| async move {
         reader.label_names(&matchers, from_ms, to_ms, limit).await
     };
-    list_union(host, parameters, slot, meter, cursor, find).await
+    list_union(host, hidden, parameters, slot, meter, cursor, find).await
 }
 
 pub(super) async fn list_label_values(
     host: &Host,
+    hidden: HiddenNodeMetrics,
     name: &str,
     parameters: &Parameters,
     slot: &BlockingWorkPermit,
@@ -69,12 +72,13 @@ pub(super) async fn list_label_values(
     let find = |LabelSearch { reader, matchers, from_ms, to_ms, limit }| async move {
         reader.label_values(name, &matchers, from_ms, to_ms, limit).await
     };
-    list_union(host, parameters, slot, meter, cursor, find).await
+    list_union(host, hidden, parameters, slot, meter, cursor, find).await
 }
 
 /// Responds with the sorted union of what `find` gives for each `match[]`.
 async fn list_union<T, F>(
     host: &Host,
+    hidden: HiddenNodeMetrics,
     parameters: &Parameters,
     slot: &BlockingWorkPermit,
     meter: &MemoryMeter,
@@ -86,7 +90,8 @@ where
     F: Future<Output = Result<Vec<T>, Error>>,
 {
     let ((from_ms, to_ms), limit) = (parameters.optional_range_ms()?, parameters.limit()?.min(RESULTS_MAX));
-    let reader = SeriesStore::of(host).reader().await?.with_meter(meter).with_page(&cursor.page());
+    let reader =
+        SeriesStore::of(host).reader().await?.without(hidden).with_meter(meter).with_page(&cursor.page());
     cursor.is_divisible = true;
     // One more than the limit shows that there are more.
     let items_max = cursor.size.items_max().min(limit - cursor.sent_items + 1);

@@ -9,10 +9,11 @@ use serde_json::json;
 use service_host::Host;
 use service_metrics_definitions::BlockingWorkPermit;
 use service_promql::{QueryResult, WithWarnings};
-use service_series::{MemoryMeter, SeriesStore};
+use service_series::{HiddenNodeMetrics, MemoryMeter, SeriesStore};
 
 pub(super) async fn instant_query(
     host: &Host,
+    hidden: HiddenNodeMetrics,
     parameters: &Parameters,
     slot: &BlockingWorkPermit,
     meter: &MemoryMeter,
@@ -22,7 +23,7 @@ pub(super) async fn instant_query(
         (parameters.query(slot).await?, parameters.time_ms(TIME)?, parameters.limit()?);
     cursor.is_divisible = query.is_per_series();
     let page = cursor.page();
-    let reader = SeriesStore::of(host).reader().await?.with_meter(meter).with_page(&page);
+    let reader = SeriesStore::of(host).reader().await?.without(hidden).with_meter(meter).with_page(&page);
     let time_ms = match time_ms.or(cursor.time_ms) {
         Some(time_ms) => time_ms,
         None => {
@@ -43,6 +44,7 @@ pub(super) async fn instant_query(
 
 pub(super) async fn range_query(
     host: &Host,
+    hidden: HiddenNodeMetrics,
     parameters: &Parameters,
     slot: &BlockingWorkPermit,
     meter: &MemoryMeter,
@@ -54,7 +56,7 @@ pub(super) async fn range_query(
     let (query, limit) = (parameters.query(slot).await?, parameters.limit()?);
     cursor.is_divisible = query.is_per_series();
     let page = cursor.page();
-    let reader = SeriesStore::of(host).reader().await?.with_meter(meter).with_page(&page);
+    let reader = SeriesStore::of(host).reader().await?.without(hidden).with_meter(meter).with_page(&page);
     let WithWarnings { value, warnings, .. } =
         query.range_with_warnings(&reader, start_ms, end_ms, step_ms).await?;
     let frame = cursor.advance(value.len(), limit, page.end(), warnings);

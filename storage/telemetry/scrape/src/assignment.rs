@@ -146,7 +146,7 @@ impl ScrapeAssignment {
         let context = ScrapeContext {
             host: self.host.clone(),
             queue,
-            fetcher: PageFetcher::new(self.host.memory())?,
+            fetcher: PageFetcher::new(self.host.external_http_client_with_cluster_ca(), self.host.memory())?,
             recorder_memory: RecorderMemory::new(self.host.memory()),
             parsers: Arc::new(Semaphore::new(PARSERS_MAX)),
             is_registered: self.is_registered.clone(),

@@ -11,13 +11,13 @@ use reqwest::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE, L
 use reqwest::redirect::Policy;
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
 use service_host::{
-    BudgetHolder, Failure, MemoryAccount, MemoryClass, RefusalLog, RequestMemory, external_http_client,
+    BudgetHolder, Failure, MemoryAccount, MemoryClass, RefusalLog, RequestMemory,
     record_server_certificate_error, root_cause,
 };
 use service_series::MemoryCharge;
 use tokio::time::timeout;
 
-/// The plain format comes first: it has no exemplars, which would be dropped.
+/// The plain format comes first: it has no exemplars, which are not stored.
 const ACCEPTED_FORMATS: &str =
     "text/plain;version=0.0.4,application/openmetrics-text;version=1.0.0;q=0.5,*/*;q=0.1";
 
@@ -78,9 +78,9 @@ pub(crate) struct PageFetcher {
 }
 
 impl PageFetcher {
-    pub(crate) fn new(memory: &RequestMemory) -> Result<Self, Failure> {
+    pub(crate) fn new(http: reqwest::ClientBuilder, memory: &RequestMemory) -> Result<Self, Failure> {
         // A server may close an idle connection just as the next request arrives, which would look like an outage.
-        let http = external_http_client().redirect(Policy::none()).pool_max_idle_per_host(0).build()?;
+        let http = http.redirect(Policy::none()).pool_max_idle_per_host(0).build()?;
         Ok(Self {
             http,
             refusals: memory.refusals().clone(),
@@ -253,7 +253,8 @@ mod tests {
     #[tokio::test]
     async fn credentials_stay_with_their_server() {
         let (own, other) = (start_server().await, start_server().await);
-        let fetcher = PageFetcher::new(&RequestMemory::default()).unwrap();
+        let fetcher =
+            PageFetcher::new(service_host::external_http_client(), &RequestMemory::default()).unwrap();
         for (path, follow_redirects, expected) in [
             ("/to//metrics/".to_owned(), None, "Basic YW5uOnB3"),
             ("/to//metrics/".to_owned(), Some(false), "302 Found: set follow_redirects"),

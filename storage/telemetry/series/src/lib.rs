@@ -40,6 +40,7 @@ mod deletion;
 mod detailed_series;
 mod go_syntax;
 mod head;
+mod hidden_metrics;
 pub mod intake;
 mod labels;
 mod limits;
@@ -59,6 +60,8 @@ mod store;
 pub use batch::SampleBatch;
 pub use config::SeriesStoreConfig;
 pub use detailed_series::{DetailedSeries, in_time_order};
+#[doc(hidden)]
+pub use hidden_metrics::HiddenNodeMetrics;
 pub use labels::{Labels, NAME_LABEL};
 pub use matcher::{MatchOp, Matcher};
 pub use meter::{MemoryCharge, MemoryMeter};

@@ -10,6 +10,7 @@ pub(crate) mod scan;
 
 use crate::block::{Block, GroupIndex, GroupLocation, decode_directory, groups_with_prefix};
 use crate::head::{UnsealedRow, UnsealedSeries, head_bytes_max};
+use crate::hidden_metrics::HiddenNodeMetrics;
 use crate::matcher::{Matcher, all_match, key_prefix};
 use crate::meter::{MemoryCharge, MemoryMeter};
 use crate::paging::SeriesPage;
@@ -130,6 +131,7 @@ pub struct SeriesReader {
     head: Weak<RwLock<UnsealedSeries>>,
     meter: MemoryMeter,
     page: SeriesPage,
+    hidden: HiddenNodeMetrics,
 }
 
 /// A group whose index has been read.
@@ -167,6 +169,7 @@ impl SeriesReader {
                 head: Arc::downgrade(&head),
                 meter,
                 page: SeriesPage::default(),
+                hidden: HiddenNodeMetrics::default(),
             })
         };
         run_blocking(open).await?
@@ -183,6 +186,13 @@ impl SeriesReader {
     #[must_use]
     pub fn with_page(self, page: &SeriesPage) -> Self {
         Self { page: page.clone(), ..self }
+    }
+
+    /// Does not see the `hidden` series.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without(self, hidden: HiddenNodeMetrics) -> Self {
+        Self { hidden, ..self }
     }
 
     /// The meter that selections are charged to. A caller that keeps a result while it does more work charges that result itself.

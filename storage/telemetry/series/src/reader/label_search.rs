@@ -91,6 +91,10 @@ impl SeriesReader {
         limit: usize,
         collect: impl Fn(&Labels, &mut BoundedSortedSet<T>) -> Result<(), Error> + Clone + Send + 'static,
     ) -> Result<Vec<T>, Error> {
+        let hidden = self.hidden;
+        let collect = move |labels: &Labels, found: &mut BoundedSortedSet<T>| {
+            if hidden.hides(labels) { Ok(()) } else { collect(labels, found) }
+        };
         let mut groups = self.groups(matchers, |block| block.overlaps(&times));
         let mut found = BoundedSortedSet {
             results: BTreeSet::new(),

@@ -3,6 +3,7 @@
 use super::{IndexedSeriesGroup, Selection, SeriesReader};
 use crate::block::{Block, BlockFormat, ColumnLayout, ColumnsLocation, PageTable, Resolution};
 use crate::head::UnsealedRow;
+use crate::hidden_metrics::HiddenNodeMetrics;
 use crate::labels::Labels;
 use crate::matcher::{Matcher, all_match, key_prefix, search_bytes};
 use crate::meter::MemoryCharge;
@@ -30,6 +31,7 @@ pub(super) struct SelectionPlan {
     pub(super) series: BTreeMap<Labels, PlannedSeries>,
     pub(super) charge: MemoryCharge,
     page: SeriesPage,
+    hidden: HiddenNodeMetrics,
 }
 
 #[derive(Clone)]
@@ -73,6 +75,7 @@ impl SelectionPlan {
             series: BTreeMap::new(),
             charge,
             page: reader.page.clone(),
+            hidden: reader.hidden,
         };
         let minutes_max = reader.meter.bytes_max() / MINUTE_BYTES;
         plan.selection.allows_hours |=
@@ -166,7 +169,10 @@ impl SelectionPlan {
         labels: &Labels,
         extend: impl FnOnce(&mut PlannedSeries),
     ) -> Result<(), Error> {
-        if self.page.skips(labels.key()) || self.last_of_full_page().is_some_and(|last| labels > last) {
+        if self.hidden.hides(labels)
+            || self.page.skips(labels.key())
+            || self.last_of_full_page().is_some_and(|last| labels > last)
+        {
             return Ok(());
         }
         let series = self.series.entry(labels.clone()).or_default();
