@@ -143,7 +143,6 @@ fn decode_metrics(
         Ok(pushed.update_charge()?)
     });
     let report = report.map_err(|error| error.into_sink_error(DecodeError::Malformed))?;
-    pushed.exemplars = report.exemplars;
     Ok((pushed, report))
 }
 

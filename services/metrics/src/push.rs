@@ -151,7 +151,6 @@ fn decode_page(
                 let sample =
                     Sample { time_ms: exposed.time_ms.unwrap_or(now_ms as i64), value: exposed.value };
                 pushed.batch.push_pairs(&mut Vec::from_iter(exposed.label_pairs()), sample);
-                pushed.exemplars += u64::from(exposed.has_exemplar);
                 pushed.update_charge()?;
             }
             Err(line) => pushed.add_malformed(1, || line.to_string()),

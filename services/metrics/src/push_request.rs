@@ -62,7 +62,6 @@ pub(crate) async fn append_pushed(
     let stopped = |_| Err(Error::unknown(Code::Unavailable, "the node is stopping"));
     let report = appending.await.unwrap_or_else(stopped).map_err(retry_later)?;
     store.senders().count_dropped(sender, "malformed", pushed.malformed as u64);
-    store.senders().count_dropped(sender, "exemplar", pushed.exemplars);
     store.senders().count_dropped(sender, "native_histogram", pushed.native_histograms);
     Ok(report)
 }

@@ -13,7 +13,6 @@ pub(crate) struct PushedSamples {
     pub(crate) malformed: usize,
     /// The series or line of the first malformed sample, and what is wrong with it.
     pub(crate) first_malformed: Option<String>,
-    pub(crate) exemplars: u64,
     pub(crate) native_histograms: u64,
     /// For the batch, and for the payloads that are made of it.
     pub(crate) charge: MemoryCharge,
@@ -25,7 +24,6 @@ impl PushedSamples {
             batch: SampleBatch::new(),
             malformed: 0,
             first_malformed: None,
-            exemplars: 0,
             native_histograms: 0,
             charge: meter.empty(),
         }

@@ -137,7 +137,6 @@ async fn push(
         push.families.values_mut().for_each(|family| family.pushed_by = Some(token.clone()));
     }
     let store = SeriesStore::of(&host);
-    store.senders().count_dropped(&sender, "exemplar", push.exemplars);
     store.senders().count_dropped(&sender, "native_histogram", push.native_histograms);
     let result = change::push_group(host, sender, (key, mode), push).await;
     result.map_err(|problem| if problem.retryable { retry_later(problem) } else { problem })

@@ -70,7 +70,6 @@ fn decode_series<'a>(
             (2, _) if pushed.batch.len() + samples.len() >= SAMPLES_MAX => return Err(DecodeError::TooLarge),
             (2, WireValue::Bytes(sample)) => samples.push(decode_sample(sample)?),
             (1 | 2, _) => return Err(not_protobuf()),
-            (3, _) => pushed.exemplars += 1,
             (4, _) => pushed.native_histograms += 1,
             _ => {}
         }
@@ -181,7 +180,7 @@ mod tests {
         assert_eq!(found.iter().map(|(labels, _)| labels).collect::<Vec<_>>(), [orders, gone, orders, gone]);
         assert_eq!(found[0].1, Sample { time_ms: 1_798_313_418_230, value: 3.0 });
         assert!(found[3].1.is_stale() && found[3].1.time_ms == 1_798_313_419_230);
-        assert_eq!((pushed.exemplars, pushed.malformed), (1, 0));
+        assert_eq!(pushed.malformed, 0);
         assert!(decode(&message(METADATA)).unwrap().batch.is_empty());
     }
 

@@ -25,7 +25,6 @@ pub(crate) struct DecodedPush {
     pub(super) families: BTreeMap<String, MetricFamily>,
     /// Why the push counts as the group's latest failure, although it is well-formed.
     pub(super) fault: Option<String>,
-    pub(super) exemplars: u64,
     pub(super) native_histograms: u64,
     pub(super) charge: MemoryCharge,
 }
@@ -35,7 +34,6 @@ impl<'a> PushedFamilies<'a> {
         let push = DecodedPush {
             families: BTreeMap::new(),
             fault: None,
-            exemplars: 0,
             native_histograms: 0,
             charge: meter.empty(),
         };
@@ -105,8 +103,7 @@ impl<'a> PushedFamilies<'a> {
             .get_or_insert_with(|| format!("pushed metrics must not have timestamps: {family:.100}"));
     }
 
-    pub(super) fn count_dropped(&mut self, exemplars: usize, native_histograms: usize) {
-        self.push.exemplars += exemplars as u64;
+    pub(super) fn count_native_histograms(&mut self, native_histograms: usize) {
         self.push.native_histograms += native_histograms as u64;
     }
 

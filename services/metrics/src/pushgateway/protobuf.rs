@@ -97,7 +97,6 @@ fn add_metric(
     };
     let count = match metric_type {
         MetricType::Counter | MetricType::Gauge | MetricType::Untyped => {
-            families.count_dropped(value.get(2).is_some().into(), 0);
             return Ok(add(families, "", None, value.double(1)?)?);
         }
         MetricType::Summary => {
@@ -110,10 +109,9 @@ fn add_metric(
         MetricType::Histogram => {
             for bucket in value.messages::<5>(3) {
                 let bucket = bucket?;
-                families.count_dropped(bucket.get(3).is_some().into(), 0);
                 add(families, "_bucket", Some(bucket.double(2)?), read_count(&bucket)?)?;
             }
-            families.count_dropped(0, (value.get(9).is_some() || value.get(12).is_some()).into());
+            families.count_native_histograms((value.get(9).is_some() || value.get(12).is_some()).into());
             read_count(value)?
         }
     };

@@ -30,7 +30,6 @@ fn add_line(line: &[u8], number: usize, families: &mut PushedFamilies<'_>) -> Re
     if sample.time_ms.is_some() {
         families.note_timestamp(&family);
     }
-    families.count_dropped(sample.has_exemplar.into(), 0);
     families.add_sample(&family, sample.label_pairs(), sample.value)
 }
 

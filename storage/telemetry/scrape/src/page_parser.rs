@@ -49,7 +49,6 @@ pub(crate) struct ParsedPage {
     pub(crate) kept: usize,
     /// The samples whose series an earlier line has. As in Prometheus, the first wins.
     pub(crate) duplicates: u64,
-    pub(crate) exemplars: u64,
 }
 
 impl PageParser {
@@ -125,7 +124,6 @@ impl PageParser {
             line_series.push(series.clone());
             let Some(series) = series else { continue };
             parsed.kept += 1;
-            parsed.exemplars += u64::from(exposed.has_exemplar);
             series_bytes += series.memory_bytes();
             let time_ms = exposed.time_ms.filter(|_| !self.rules.ignores_timestamps);
             let is_repeated =

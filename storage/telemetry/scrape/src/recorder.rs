@@ -59,9 +59,8 @@ pub(crate) struct RecordedScrape {
     pub(crate) batch: SampleBatch,
     /// Why the page was not used.
     pub(crate) error: Option<String>,
-    /// The samples on the page, and the exemplars and duplicates among them.
+    /// The samples on the page, and the duplicates among them.
     pub(crate) samples: usize,
-    pub(crate) exemplars: u64,
     pub(crate) duplicates: u64,
 }
 
@@ -172,8 +171,8 @@ impl ScrapeRecorder {
             batch.push(labels, Sample { time_ms: own_time_ms.unwrap_or(time_ms), value: *value });
         }
         vanished.iter().flatten().for_each(|labels| batch.push(labels, Sample::stale(time_ms)));
-        let ParsedPage { scraped: samples, exemplars, duplicates, .. } = parsed;
-        RecordedScrape { batch, error, samples, exemplars, duplicates }
+        let ParsedPage { scraped: samples, duplicates, .. } = parsed;
+        RecordedScrape { batch, error, samples, duplicates }
     }
 
     /// Returns those of the remaining old series that `parsed` does not continue with timestamps of their own.

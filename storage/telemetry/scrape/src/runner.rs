@@ -120,7 +120,6 @@ impl EndpointRunner {
         }
         drop(parser);
         let health = if scrape.error.is_none() { EndpointHealth::Up } else { EndpointHealth::Down };
-        context.queue.senders().count_dropped(&self.sender, "exemplar", scrape.exemplars);
         context.queue.senders().count_dropped(&self.sender, "duplicate", scrape.duplicates);
         let wait = Duration::from_millis(endpoint.interval_ms / 2);
         let refusal = match context.queue.push_within(wait, &self.sender, time_ms, scrape.batch).await {
