@@ -4,6 +4,7 @@
 
 use crate::format;
 use crate::history::TrafficPoint;
+use crate::stored_traffic::ServiceTraffic;
 use maud::{Markup, html};
 
 /// The width of the drawing; its height is 100.
@@ -35,7 +36,7 @@ pub(crate) fn render_rate_chart<'a>(
     let lines =
         build_polylines(points.clone().map(|point| (point.at_ms, Some(point.per_second / top))), axis);
     let now = points.last().map_or(0.0, |point| point.per_second);
-    let figure = if now < 10.0 { format!("{now:.1}") } else { format::format_count(now.round() as u64) };
+    let figure = format_rate(now);
     let scale = [top, top / 2.0, 0.0].map(|value| format::format_count(value as u64));
     let drawing = html! {
         path.area d=(lines.iter().map(|line| line.svg_area_path()).collect::<String>()) {}
@@ -50,6 +51,38 @@ pub(crate) fn render_rate_chart<'a>(
         &format!("{figure} now, {} at most", format::format_count(peak.round() as u64)),
         &drawing,
     )
+}
+
+/// Chart of one service's requests and errors per second.
+pub(crate) fn render_service_chart(service: &str, traffic: &ServiceTraffic, axis: TimeAxis) -> Markup {
+    let top = round_axis_max(traffic.requests.values().copied().fold(0.0, f64::max));
+    let [(requests, request_rate), (errors, error_rate)] =
+        [&traffic.requests, &traffic.errors].map(|rates| {
+            let lines = build_polylines(rates.iter().map(|(at_ms, rate)| (*at_ms, Some(rate / top))), axis);
+            (lines, format_rate(rates.get(&axis.end_ms).copied().unwrap_or_default()))
+        });
+    let scale = [top, top / 2.0, 0.0].map(|value| format::format_count(value as u64));
+    let figures = html! {
+        span.figure { span.key-line {} b { (request_rate) } span.soft { " requests/s" } }
+        span.figure { span.key-line.errors {} b { (error_rate) } span.soft { " errors/s" } }
+    };
+    let drawing = html! {
+        path.area d=(requests.iter().map(Polyline::svg_area_path).collect::<String>()) {}
+        path.line d=(requests.iter().map(Polyline::svg_path).collect::<String>()) {}
+        @if traffic.errors.values().any(|rate| *rate > 0.0) {
+            path.line.errors d=(errors.iter().map(Polyline::svg_path).collect::<String>()) {}
+        }
+    };
+    let description = format!("{request_rate} requests and {error_rate} errors per second");
+    render_chart(service, axis, &figures, &scale, &description, &drawing)
+}
+
+fn format_rate(per_second: f64) -> String {
+    if per_second < 10.0 {
+        format!("{per_second:.1}")
+    } else {
+        format::format_count(per_second.round() as u64)
+    }
 }
 
 /// Chart of p50 and p99 request latency.

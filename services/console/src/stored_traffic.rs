@@ -1,4 +1,4 @@
-//! The last hour's request rate and latency, from the metrics that the nodes store. It asks through Prometheus' HTTP API, because
+//! The last hour's request rates, errors and latency, from the metrics that the nodes store. It asks through Prometheus' HTTP API, because
 //! the metrics service may be off, or not part of the binary.
 
 use crate::history::TrafficPoint;
@@ -28,6 +28,14 @@ pub(crate) struct StoredTraffic {
     /// The oldest first; not empty.
     pub(crate) points: Vec<TrafficPoint>,
     pub(crate) end_ms: u64,
+    /// Those that had requests, by name.
+    pub(crate) services: BTreeMap<String, ServiceTraffic>,
+}
+
+/// One service's rates per second over all nodes, by time.
+pub(crate) struct ServiceTraffic {
+    pub(crate) requests: BTreeMap<u64, f64>,
+    pub(crate) errors: BTreeMap<u64, f64>,
 }
 
 #[derive(Deserialize)]
@@ -61,7 +69,10 @@ pub(crate) async fn fetch_traffic(host: Host) -> Result<StoredTraffic, Failure> 
         let buckets = format!("sum by (le) ({})", rate_query("bucket", &used_routes(&rates), window));
         let p50 = query_range(&host, &format!("histogram_quantile(0.5, {buckets})"), end_ms).await?;
         let p99 = query_range(&host, &format!("histogram_quantile(0.99, {buckets})"), end_ms).await?;
-        return Ok(StoredTraffic { points: to_points([rates, p50, p99]), end_ms });
+        let answered = query_range(&host, &service_query("requests", window), end_ms).await?;
+        let failed = query_range(&host, &service_query("errors", window), end_ms).await?;
+        let services = join_by_service(&answered, &failed);
+        return Ok(StoredTraffic { points: to_points([rates, p50, p99]), end_ms, services });
     }
     Err("the nodes have recorded none yet".into())
 }
@@ -82,6 +93,30 @@ fn rate_query(part: &str, routes: &str, window: &str) -> String {
     let routes =
         format!(r#"route=~"{routes}",route!~"/v1/(status|cluster|console|services|bus).*|{QUERY_ROUTE}""#);
     format!(r#"rate(flotilla_http_request_seconds_{part}{{job="flotilla",{routes}}}[{window}])"#)
+}
+
+/// The rate of `requests` or `errors` by service, without those that the console and the nodes cause.
+fn service_query(counter: &str, window: &str) -> String {
+    let rate = |labels: &str| {
+        format!(r#"rate(flotilla_service_{counter}_total{{job="flotilla",{labels}}}[{window}])"#)
+    };
+    let all = rate(r#"service!~"console|services|bus",operation!="page""#);
+    format!("sum by (service) ({all} unless {})", rate(r#"service="metrics",operation="api_read""#))
+}
+
+fn join_by_service(requests: &[RangeSeries], errors: &[RangeSeries]) -> BTreeMap<String, ServiceTraffic> {
+    let by_time = |series: &RangeSeries| sum_by_time(std::slice::from_ref(series));
+    let mut services = BTreeMap::new();
+    for series in requests {
+        let requests = by_time(series);
+        if let Some(name) = series.metric.get("service")
+            && requests.values().any(|rate| *rate > 0.0)
+        {
+            let errors = errors.iter().find(|it| it.metric == series.metric).map(by_time).unwrap_or_default();
+            services.insert(name.clone(), ServiceTraffic { requests, errors });
+        }
+    }
+    services
 }
 
 /// A pattern for the routes of `rates`. It spares the store the buckets of unused routes, which are most of its series.
@@ -128,5 +163,19 @@ mod tests {
         assert_eq!(used_routes(&results[0]), "/v1/kv|/v1/kv/.key.");
         let points = Vec::from_iter(to_points(results).iter().map(|it| (it.at_ms, it.per_second, it.p99_us)));
         assert_eq!(points, [(15_000, 0.0, None), (30_000, 2.5, Some(250_000))]);
+    }
+
+    /// Each service gets its own errors, and an idle one gets no chart.
+    #[test]
+    fn services_are_joined_by_name() {
+        let requests = r#"[{"metric":{"service":"s3"},"values":[[15,"4"]]}, {"metric":{"service":"web"},"values":[[15,"0"]]}]"#;
+        let errors = r#"[{"metric":{"service":"web"},"values":[[15,"0"]]}, {"metric":{"service":"s3"},"values":[[15,"1"]]}]"#;
+        let [requests, errors] =
+            [requests, errors].map(|json| serde_json::from_str::<Vec<RangeSeries>>(json).unwrap());
+        let services = join_by_service(&requests, &errors);
+        assert_eq!(
+            (services.len(), services["s3"].requests[&15_000], services["s3"].errors[&15_000]),
+            (1, 4.0, 1.0)
+        );
     }
 }

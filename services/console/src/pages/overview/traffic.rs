@@ -1,7 +1,7 @@
 //! The overview's charts. They show the stored metrics, or else the console's own samples, which need no quorum.
 
 use crate::cached_check::CheckResult;
-use crate::chart::{TimeAxis, render_latency_chart, render_rate_chart};
+use crate::chart::{TimeAxis, render_latency_chart, render_rate_chart, render_service_chart};
 use crate::cluster_poller::ClusterViewSnapshot;
 use crate::history::{TrafficPoint, WINDOW_MS};
 use crate::stored_traffic::{RANGE_MS, STEP_MS, StoredTraffic};
@@ -33,8 +33,9 @@ pub(super) fn render_traffic(
         (_, None) => html! { "Loading the stored metrics." },
         (_, Some(Err(why))) => html! { "No stored metrics: " (why) "." },
         (_, Some(Ok(stored))) => {
-            let is_idle =
-                scene.history.has_no_traffic() && stored.points.iter().all(|point| point.per_second == 0.0);
+            let is_idle = scene.history.has_no_traffic()
+                && stored.services.is_empty()
+                && stored.points.iter().all(|point| point.per_second == 0.0);
             return if is_idle { render_first_step(scene, own) } else { render_stored_charts(&stored) };
         }
     };
@@ -45,12 +46,19 @@ pub(super) fn render_traffic(
     }
 }
 
-fn render_stored_charts(StoredTraffic { points, end_ms }: &StoredTraffic) -> Markup {
+fn render_stored_charts(StoredTraffic { points, end_ms, services }: &StoredTraffic) -> Markup {
     let stored_ms = points.first().map_or(0, |first| end_ms.saturating_sub(first.at_ms));
     let range_ms = stored_ms.next_multiple_of(RANGE_STEP_MS).clamp(RANGE_STEP_MS, RANGE_MS);
+    let axis = TimeAxis { end_ms: *end_ms, range_ms, gap_ms: STEP_MS };
     html! {
-        (render_charts(points.iter(), TimeAxis { end_ms: *end_ms, range_ms, gap_ms: STEP_MS }))
+        (render_charts(points.iter(), axis))
         p.small.soft.below { "HTTP API requests, from the stored metrics. " a href="/?charts=live#traffic" { "Show each second" } }
+        @if !services.is_empty() {
+            div.charts.by-service {
+                @for (service, traffic) in services { (render_service_chart(service, traffic, axis)) }
+            }
+            p.small.soft.below { "Requests and errors by service, over all nodes. A service without requests has no chart." }
+        }
     }
 }
 
