@@ -137,9 +137,9 @@ watched() {
         sleep 1
         up=$(ask 'sum(min_over_time(up[8s])) and on () count_over_time(up{job="flotilla",instance="127.0.0.1:7901"}[1m]) > 8' 2>/dev/null |
             jq --raw-output '.data.result[0].value[1] // 0') || up=0
-        [ "$up" != 6 ] || break
+        [ "$up" != 3 ] || break
     done
-    [ "$up" = 6 ] || fail "Prometheus does not reach the nodes: $up of 6, $(tail "$scratch/prometheus.log")"
+    [ "$up" = 3 ] || fail "Prometheus does not reach the nodes: $up of 3, $(tail "$scratch/prometheus.log")"
     while read -r expr; do
         count=$((count + 1))
         ask "$expr" >"$scratch/answer" || fail "Prometheus refuses $expr"

@@ -31,7 +31,7 @@ tests:
       - { series: 'process_max_fds{job="flotilla",instance="n1"}', values: "1024x240" }
       - { series: 'flotilla_build_info{job="flotilla",instance="n1",version="0.1.0"}', values: "1x240" }
       - { series: 'flotilla_build_info{job="flotilla",instance="n2",version="0.1.0"}', values: "1x240" }
-      - { series: 'flotilla_service_failures_total{job="flotilla-services",instance="n1",service="web",task="follow"}', values: "2x240" }
+      - { series: 'flotilla_service_failures_total{job="flotilla",instance="n1",service="web",task="follow"}', values: "2x240" }
       - { series: 'flotilla_http_requests_total{job="flotilla",instance="n1",route="/v1/batch",method="POST",status="200"}', values: "0+1000x240" }
       - { series: 'flotilla_http_requests_total{job="flotilla",instance="n1",route="/v1/batch",method="POST",status="503"}', values: "0+1x240" }
       # Readiness probes get this status while a node is not ready.
@@ -73,7 +73,7 @@ tests:
       - { series: 'process_max_fds{job="flotilla",instance="n1"}', values: "1024x240" }
       - { series: 'flotilla_build_info{job="flotilla",instance="n1",version="0.1.0"}', values: "1x300" }
       - { series: 'flotilla_build_info{job="flotilla",instance="n2",version="0.2.0"}', values: "1x300" }
-      - { series: 'flotilla_service_failures_total{job="flotilla-services",instance="n1",service="web",task="follow"}', values: "0+1x240" }
+      - { series: 'flotilla_service_failures_total{job="flotilla",instance="n1",service="web",task="follow"}', values: "0+1x240" }
       - { series: 'flotilla_chunks_lost{job="flotilla",instance="n1"}', values: "2x240" }
       - { series: 'flotilla_chunks_under_replicated{job="flotilla",instance="n1"}', values: "9x240" }
       - { series: 'flotilla_value_damaged_files{job="flotilla",instance="n1"}', values: "1x240" }

@@ -1,4 +1,4 @@
-# Scrapes the nodes of compose.yaml. For another cluster, copy both jobs and list your own nodes.
+# Scrapes the nodes of compose.yaml. For another cluster, copy the job and list your own nodes.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
@@ -7,10 +7,5 @@ rule_files: [flotilla.rules.yml]
 
 scrape_configs:
   - job_name: flotilla
-    static_configs:
-      - targets: ["n1:7101", "n2:7101", "n3:7101"]
-  # Metrics of the services' listeners and tasks.
-  - job_name: flotilla-services
-    metrics_path: /v1/services/metrics
     static_configs:
       - targets: ["n1:7101", "n2:7101", "n3:7101"]
