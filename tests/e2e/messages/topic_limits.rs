@@ -37,7 +37,11 @@ impl Broker {
 /// One node, whose tokens have quotas of 16 MiB, passes all checks below.
 #[tokio::test(flavor = "multi_thread")]
 async fn topics_hold_against_limited_tokens() {
-    let shape = one_node().with_fast_elections().with(&["memory_bytes_max=536870912"]);
+    let shape = one_node().with_fast_elections().with(&[
+        "memory_bytes_max=536870912",
+        "services.metrics.record_own=true",
+        "services.metrics.scrape_interval_ms=2000",
+    ]);
     let mut node = SecuredCluster::prepare(&shape).await;
     let kafka = node.cluster.node(1).enable("kafka");
     node.start_all().await;
@@ -117,11 +121,25 @@ async fn lag_metrics_need_the_right_to_read_topics(node: &SecuredCluster) {
     let token = async |name: &str, services: &[&str]| {
         node.create_token(json!({"name": name, "role": "read", "services": services})).await
     };
-    let (narrow, wide) = (token("narrow", &["cluster"]).await, token("wide", &["cluster", "topics"]).await);
-    let scrape = async |token: &str| node.api_as(1, token).page("/v1/services/metrics").await;
-    until("the lag is measured", async || scrape(&wide).await.contains(r#"consumer_group="program""#)).await;
-    let page = scrape(&narrow).await;
-    assert!(page.contains("flotilla_service_requests") && !page.contains("consumer_group="), "{page}");
+    let narrow = token("narrow", &["cluster", "metrics"]).await;
+    let wide = token("wide", &["cluster", "metrics", "topics"]).await;
+    for path in [
+        "/v1/services/metrics",
+        "/metrics",
+        "/v1/metrics/api/v1/query?query=flotilla_topics_consumer_lag_records",
+        "/v1/metrics/api/v1/label/consumer_group/values",
+        "/v1/metrics/graph?query=flotilla_topics_consumer_lag_records",
+    ] {
+        let names_group = async |token: &str| node.api_as(1, token).page(path).await.contains(r#""program""#);
+        until(path, async || names_group(&wide).await).await;
+        assert!(!names_group(&narrow).await, "{path}");
+    }
+    let page = node.api_as(1, &narrow).page("/metrics").await;
+    assert!(
+        page.contains(r#"flotilla_service_requests_total{service="metrics",operation="api_read"}"#),
+        "{page}"
+    );
+    assert!(!page.contains("consumer_group="), "{page}");
 }
 
 /// Joins count before their group is stored, and a reader gets no producer id.

@@ -33,9 +33,10 @@ fn series(text: &str) -> BTreeSet<&str> {
 async fn dashboards_and_alerts_name_what_is_there() {
     // One service with a listener: the others have no listener metrics.
     let (cluster, _) = start_with_service(one_node(), "sample").await;
-    let mut pages = String::new();
-    for path in ["/metrics", "/v1/services/metrics"] {
-        pages += &cluster.api(1).page(path).await;
+    let pages = cluster.api(1).page("/metrics").await;
+    let mut families = BTreeSet::new();
+    for family in pages.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
+        assert!(families.insert(family), "{family} is declared twice");
     }
     let samples = pages.lines().filter(|line| !line.starts_with('#'));
     let there: BTreeSet<&str> = samples.filter_map(|line| line.split(['{', ' ']).next()).collect_set();
@@ -250,9 +251,10 @@ async fn endpoints_count_their_operations() {
             let line = format!(
                 "flotilla_service_{name}{{service=\"{service}\",operation=\"{operation}\"}} {count}\n"
             );
-            until(&line, async || api.page("/v1/services/metrics").await.contains(&line)).await;
+            until(&line, async || api.page("/metrics").await.contains(&line)).await;
         }
     }
+    assert!(api.page("/metrics").await.contains("flotilla_balancer_backend_up{"));
     assert!(api.page("/v1/services/metrics").await.contains("flotilla_sample_trimmed_notices_total 0\n"));
 }
 

@@ -385,6 +385,23 @@ async fn refused_certificates_are_recorded() {
     assert!(recorded_reasons(&node(&ours), None).await.is_empty());
 }
 
+/// The client of scrapes trusts the cluster's CA and no other private one, and still checks the name.
+#[tokio::test]
+async fn the_clusters_authority_joins_the_systems() {
+    let folder = tempfile::tempdir().unwrap();
+    let authority = create_authority(folder.path(), "ours");
+    let load = |files: CertificateFiles| Arc::new(Tls::new(TlsMode::Required, files).unwrap());
+    let [ours, misnamed] =
+        ["node", "other"].map(|name| load(issue_certificate(folder.path(), &authority, &[name], GOOD)));
+    let elsewhere = tempfile::tempdir().unwrap();
+    let foreign = load(create_identity(elsewhere.path(), "theirs"));
+    for (server, is_trusted) in [(&ours, true), (&misnamed, false), (&foreign, false)] {
+        let connector = Some(TlsConnector::from(Arc::new(ours.client_config_with_system_roots())));
+        let reply = echo_round_trip(server, TlsListenerAudience::Clients, connector).await;
+        assert_eq!(reply.is_ok(), is_trusted, "{reply:?}");
+    }
+}
+
 /// A node's HTTP client records each certificate that it refuses.
 #[tokio::test]
 async fn the_http_client_records_refused_certificates() {
