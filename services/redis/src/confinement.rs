@@ -5,8 +5,8 @@
 use crate::server_command_table::is_server_command;
 use bytes::Bytes;
 use service_host::TopicScope;
-use service_keyspace::resp::permission_error_text;
-use service_keyspace::{CommandError, is_keyword, reject_command};
+use service_keyspace::resp::{check_database, permission_error_text};
+use service_keyspace::{CommandError, is_keyword, parse_db_index, reject_command};
 
 const CONFINED_COMMANDS: &str = "ping multi exec publish auth bgrewriteaof bgsave command dbsize discard echo evalsha evalsha_ro \
     flushall flushdb hello info keys lastsave lolwut psubscribe punsubscribe quit randomkey reset role save scan select spublish \
@@ -34,6 +34,11 @@ pub(crate) fn check_server_command(
     name: &str,
     arguments: &[Bytes],
 ) -> Result<(), CommandError> {
+    if let ("select", [db]) = (name, arguments)
+        && let Ok(db) = parse_db_index(db)
+    {
+        check_database(scope, db)?;
+    }
     if scope.private_database().is_none()
         || is_confined(name, arguments)
         || !is_server_command(name.as_bytes())

@@ -20,8 +20,8 @@ use service_bus_engine::BufferMemory;
 use service_host::{ConnectionAuth, OperationMetrics, TopicScope};
 use service_keyspace::resp::{
     CommandResult, NOT_EXECUTED, Reply, StreamedRead, allowed_databases, channel_access_error,
-    check_database, cluster_error_reply, execute_read_batch, execute_write_batch, is_streamable,
-    needs_streaming, random_key, scan_page,
+    cluster_error_reply, execute_read_batch, execute_write_batch, is_streamable, needs_streaming, random_key,
+    scan_page,
 };
 use service_keyspace::{
     AtomicCommandBatch, CommandEffect, CommandEngine, CommandSpec, NO_SCRIPT, PipelineBatchTally,
@@ -521,7 +521,12 @@ impl RedisSession {
                 Err(server_commands::unknown_command_error(&command))
             }
             Err(Ok(command)) if accepts_word_count(&String::from_utf8_lossy(&name), command.len()) => {
-                channel_access_error(&self.caller.channels, &name, &command[1..]).map_or(Ok(command), Err)
+                // A refused `SELECT` aborts the transaction, whose later commands were meant for another database.
+                let scope = &self.caller.channels;
+                match check_server_command(scope, &String::from_utf8_lossy(&name), &command[1..]) {
+                    Ok(()) => channel_access_error(scope, &name, &command[1..]).map_or(Ok(command), Err),
+                    Err(refusal) => Err(Reply::from(refusal)),
+                }
             }
             Err(Ok(_)) => Err(server_commands::wrong_arity_error(&name)),
             Err(Err(refusal)) => Err(refusal),
@@ -676,7 +681,7 @@ impl RedisSession {
                 Ok(Reply::OK)
             }
             ("select", [db]) => {
-                self.switch_database(check_database(&self.caller.channels, parse_db_index(db)?)?);
+                self.switch_database(parse_db_index(db)?);
                 Ok(Reply::OK)
             }
             ("reset", []) => {
