@@ -15,7 +15,9 @@ use service_cli::Failure;
 use service_host::LogTail;
 use std::sync::Arc;
 use tail::LogTailLayer;
+use tracing::Level;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::writer::MakeWriterExt;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
@@ -44,12 +46,17 @@ pub(crate) struct LoggerHandle {
     tail: Arc<LogTail>,
 }
 
-/// Starts logging with `filter`, or `default` if it is empty.
-pub(crate) fn init_logging(filter: &str, default: &str, in_colours: bool) -> Result<LoggerHandle, Failure> {
+/// Starts logging with `filter`, or `default` if it is empty. Events more verbose than `stderr_level` reach only the tail.
+pub(crate) fn init_logging(
+    filter: &str,
+    default: &str,
+    stderr_level: Level,
+    in_colours: bool,
+) -> Result<LoggerHandle, Failure> {
     let builder = tracing_subscriber::fmt()
         .fmt_fields(EscapingFieldFormatter)
         .with_env_filter(parse_filter(filter, default)?)
-        .with_writer(|| stderr::StderrWriter)
+        .with_writer((|| stderr::StderrWriter).with_max_level(stderr_level))
         // Internal errors use `eprintln!`, which panics if stderr is closed.
         .log_internal_errors(false)
         .with_ansi(in_colours)

@@ -4,6 +4,7 @@
 mod commands;
 mod descriptors;
 mod logging;
+mod node_certificates;
 mod node_fetcher;
 mod ownership;
 mod server;
@@ -23,6 +24,7 @@ use service_cli::profile::ProfileStore;
 use service_cli::{CliCommand, CommandHelpGroup, Failure, GlobalFlagsAndEnv, block_on, credentials};
 use std::io::IsTerminal;
 use std::process::ExitCode;
+use tracing::Level;
 
 /// Release binaries must not contain mutations.
 const _: () = assert!(!raftstore::mutation::COMPILED || cfg!(debug_assertions), "built with mutations");
@@ -151,7 +153,9 @@ fn parse_and_run_command() -> Result<ExitCode, Failure> {
     let mut matches = synonyms::parse_command_line(&commands, std::env::args_os().collect());
     let mut invocation = GlobalFlagsAndEnv::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     invocation.environment = collect_env_vars()?;
-    invocation.profiles = ProfileStore::locate(std::env::var_os("XDG_CONFIG_HOME"), std::env::var_os("HOME"));
+    let config_home = invocation.env_var(dev::CONFIG_HOME_VARIABLE).map(std::ffi::OsString::from);
+    let config_home = config_home.or_else(|| std::env::var_os("XDG_CONFIG_HOME"));
+    invocation.profiles = ProfileStore::locate(config_home, std::env::var_os("HOME"));
     invocation.read_command_arguments(&matches);
     backup::storage::StorageArgs::load_environment(|name| std::env::var(name).ok());
     let (name, matches) = matches.remove_subcommand().expect("clap requires a command");
@@ -176,8 +180,12 @@ fn start_logging(
     invocation: &GlobalFlagsAndEnv,
     default: &'static str,
 ) -> Result<logging::LoggerHandle, Failure> {
-    let filter = invocation.log.as_deref().or(invocation.env_var("FLOTILLA_LOG"));
-    logging::init_logging(filter.unwrap_or_default(), default, should_use_colours())
+    logging::init_logging(log_filter(invocation), default, Level::TRACE, should_use_colours())
+}
+
+/// The user's log filter; empty if there is none.
+fn log_filter(invocation: &GlobalFlagsAndEnv) -> &str {
+    invocation.log.as_deref().or(invocation.env_var("FLOTILLA_LOG")).unwrap_or_default()
 }
 
 /// Whether to colour the log: stderr is a colour terminal and `NO_COLOR` is unset.
@@ -189,15 +197,29 @@ fn should_use_colours() -> bool {
 
 fn run_dev(args: dev::DevArgs, invocation: GlobalFlagsAndEnv) -> Result<ExitCode, Failure> {
     logging::start_stderr_queue()?;
-    let log = start_logging(&invocation, logging::DEV_FILTER)?;
-    node_lifecycle::restrict_umask();
-    // The lock lasts until the process ends. A second `dev` waits for it, and so takes over from the first.
-    let profiles = invocation.profiles.clone();
-    let announce = move || std::mem::forget(profiles.lock_for_dev());
-    std::thread::Builder::new().name("profile-lock".into()).spawn(announce).map_err(Failure::from_error)?;
+    let filter = log_filter(&invocation);
+    let is_at_terminal = std::io::stdout().is_terminal() && std::io::stderr().is_terminal();
+    let is_quiet = filter.is_empty() && (args.has_program() || is_at_terminal);
+    let level = if is_quiet { Level::WARN } else { Level::TRACE };
+    let log = logging::init_logging(filter, logging::DEV_FILTER, level, should_use_colours())?;
+    let context = dev::DevProcessContext {
+        files: descriptors::raise_open_file_limit(),
+        log: log.tail_buffer(),
+        profiles: args.uses_profiles().then_some(invocation.profiles),
+        umask: node_lifecycle::restrict_umask(),
+        variable_names: std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()).collect(),
+    };
+    if let Some(profiles) = context.profiles.clone() {
+        // The lock lasts until the process ends. A second `dev` waits for it, and so takes over from the first.
+        let announce = move || std::mem::forget(profiles.lock_for_dev());
+        std::thread::Builder::new()
+            .name("profile-lock".into())
+            .spawn(announce)
+            .map_err(Failure::from_error)?;
+    }
     // Dropped after the runtime, when nothing writes there any more.
     let mut place = None;
-    match block_on(0, dev::run(args, &mut place, descriptors::raise_open_file_limit(), log.tail_buffer()))? {
+    match block_on(0, dev::run(args, &mut place, &context))? {
         // Nothing supervises it.
         Err(Failure::Permanent(why)) => Err(Failure::Failed(why)),
         ended => ended,
@@ -238,7 +260,7 @@ fn run_server(args: server::ServerArgs, invocation: GlobalFlagsAndEnv) -> Result
     if can_begin_anew {
         reexec::configure_allocator(config.memory_bytes_max)?;
     }
-    let log = logging::init_logging(&config.log, logging::NODE_FILTER, should_use_colours())?;
+    let log = logging::init_logging(&config.log, logging::NODE_FILTER, Level::TRACE, should_use_colours())?;
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     for (file, flag, field) in
         [(token_file, "--token-file", "access.first_token_file"), (ca_file, "--ca-file", "tls.authority")]

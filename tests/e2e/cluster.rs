@@ -5,6 +5,7 @@ mod cluster_time;
 mod cut_off;
 mod descriptors;
 mod dev;
+mod dev_for_tests;
 mod durability;
 mod formation;
 mod frozen_node;

@@ -5,7 +5,8 @@
 
 mod plan;
 
-use crate::commands::{cert, profile};
+use crate::commands::profile;
+use crate::node_certificates::{load_or_create_authority, write_node_certificate};
 use access::Token;
 use plan::{ClusterPlan, ClusterPlanArgs};
 use serde_json::json;
@@ -85,7 +86,7 @@ pub(crate) fn run(args: &InitArgs, invocation: &GlobalFlagsAndEnv) -> Result<(),
     let certificate_of = |host: &str| folder.join(host).join("node.pem");
     // The authority's key may be kept elsewhere until a certificate is due.
     let signs = renews || plan.nodes().any(|(_, host)| !certificate_of(host).exists());
-    let issuer = signs.then(|| cert::load_or_create_authority(&folder, None)).transpose()?;
+    let issuer = signs.then(|| load_or_create_authority(&folder, None)).transpose()?;
     // A missing certificate marks the work that is left, also for the call after an interrupted one.
     for file in plan.nodes().map(|(_, host)| certificate_of(host)).filter(|file| renews && file.exists()) {
         fs::remove_file(&file).map_err(|error| Failure::on_path("remove", &file, error))?;
@@ -101,7 +102,7 @@ pub(crate) fn run(args: &InitArgs, invocation: &GlobalFlagsAndEnv) -> Result<(),
         create_folder(&own, 0o755)?;
         if let Some(issuer) = issuer.as_ref().filter(|_| !certificate_of(host).exists()) {
             let hosts = Vec::from_iter(std::iter::once(host.to_owned()).chain(plan.names.iter().cloned()));
-            cert::write_node_certificate(issuer, &format!("n{id}"), hosts, args.lasts, &own, "node")?;
+            write_node_certificate(issuer, &format!("n{id}"), hosts, args.lasts, &own, "node")?;
         }
         for (name, text) in
             [("authority.pem", &authority), ("first-token", &plan.first_token), ("flotilla.toml", config)]
@@ -124,7 +125,7 @@ fn create_admin_profile(plan: &ClusterPlan, folder: &Path, store: &ProfileStore)
             )));
         }
     };
-    cert::load_or_create_authority(folder, None)?;
+    load_or_create_authority(folder, None)?;
     admin.authority = Some(read_authority(folder)?);
     let token = admin.token.get_or_insert_with(|| kvserver::fresh_token("admin").reveal());
     let token =

@@ -10,6 +10,10 @@ mod arguments;
 mod control;
 mod directory;
 mod driver;
+mod greeting;
+mod ports;
+mod program;
+mod security;
 pub(crate) mod services;
 mod settings;
 mod switch;
@@ -19,55 +23,168 @@ mod tests;
 
 pub(crate) use arguments::DevArgs;
 pub(crate) use directory::{DevDirectory, is_dev_directory};
+pub(crate) use program::CONFIG_HOME_VARIABLE;
 
 use crate::descriptors;
 use crate::server::backup_runner::BackupLauncher;
 use crate::server::config::Config;
 use crate::server::node_access::{build_access, read_first_token};
-use crate::server::node_lifecycle::RunningNode;
+use crate::server::node_lifecycle::{RunningNode, restrict_umask};
 use crate::server::services::ServiceStartupContext;
 use access::AuditedSpaces;
+use arguments::DEFAULT_PORT;
 use common::task::SpawnBoxed;
 use control::DevClusterControl;
 use driver::DevNodeDriver;
 use futures_util::future::try_join_all;
+use greeting::DevClusterGreeting;
 use kvserver::NodeConfig;
 use proto::NodeId;
+use rustix::fs::Mode;
+use security::{DevProfileGuard, secure_nodes};
 use service_cli::Failure;
+use service_cli::profile::ProfileStore;
+use service_cli::program::{END_TIME_MIN, EXIT_CLUSTER, ForwardedSignalReceiver, exit_code};
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_text;
-use service_host::{LogTail, PartState, PartStatus, Playground};
+use service_host::{LogTail, PartStatus, Playground};
+use std::io::IsTerminal;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
+use tls::Tls;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// Runs the cluster until a signal or a node failure. `files` is the open-file limit, and `log` holds recent log lines. The
-/// caller drops `place` after the runtime.
+/// What `main` has read from this process, or set up in it.
+pub(crate) struct DevProcessContext {
+    /// The open-file limit.
+    pub(crate) files: usize,
+    /// Recent log lines.
+    pub(crate) log: Arc<LogTail>,
+    /// The user's profiles; `None` if this cluster leaves them alone.
+    pub(crate) profiles: Option<ProfileStore>,
+    /// The umask with which the process started.
+    pub(crate) umask: Mode,
+    /// The names of its environment variables.
+    pub(crate) variable_names: Vec<String>,
+}
+
+/// Runs the cluster until a signal, a node failure or the program's exit. The caller drops `place` after the runtime.
 pub(crate) async fn run(
-    args: DevArgs,
+    mut args: DevArgs,
     place: &mut Option<DevDirectory>,
-    files: usize,
-    log: Arc<LogTail>,
+    context: &DevProcessContext,
 ) -> Result<ExitCode, Failure> {
-    let configs = settings::load_node_configs(&args)?;
-    settings::check_ports(&configs)?;
+    let ended = async {
+        let _reservation = ports::reserve_ports(&mut args)?;
+        let configs = settings::load_node_configs(&args)?;
+        settings::check_ports(&configs)?;
+        match args.has_program() {
+            true => serve_program(&args, configs, place, context).await,
+            false => serve_until_signal(&args, configs, place, context).await,
+        }
+    };
+    let ended: Result<ExitCode, Failure> = ended.await;
+    ended.map_err(|failure| match failure {
+        Failure::Usage(_) | Failure::Exit(..) => failure,
+        // A broken cluster must not look like a failed test.
+        _ if args.has_program() => Failure::Exit(EXIT_CLUSTER, failure.to_string()),
+        _ => failure,
+    })
+}
+
+async fn serve_program(
+    args: &DevArgs,
+    mut configs: Vec<Config>,
+    place: &mut Option<DevDirectory>,
+    context: &DevProcessContext,
+) -> Result<ExitCode, Failure> {
+    // Runs before anything exists that would need cleanup.
+    let mut signals = ForwardedSignalReceiver::install_handlers()?;
+    let data = place.insert(DevDirectory::create_or_reuse(args)?).absolute_path()?;
+    if args.secure {
+        secure_nodes(&mut configs, &data)?;
+    }
+    let (_, drivers) = create_drivers(configs.clone(), &data, context.files, &context.log)?;
+    let (end, mut running) = tokio::select! {
+        nodes = start_cluster(drivers, |_| String::new()) => supervise_nodes(nodes?),
+        code = signals.wait_for_termination() => return Ok(code),
+    };
+    let ended = run_program(args, &configs, &data, context, &mut signals, &mut running).await;
+    end.send_replace(true);
+    tokio::select! {
+        results = running.join_all() => results.into_iter().filter_map(Result::err).for_each(|failure| tracing::warn!("{failure}")),
+        _ = signals.wait_for_termination() => {}
+    }
+    ended
+}
+
+/// Runs the program until it exits or a node fails. The nodes outlast it, so that it can clean up after a signal.
+async fn run_program(
+    args: &DevArgs,
+    configs: &[Config],
+    data: &Path,
+    context: &DevProcessContext,
+    signals: &mut ForwardedSignalReceiver,
+    running: &mut JoinSet<Result<(), Failure>>,
+) -> Result<ExitCode, Failure> {
+    let (relay, variables) = tokio::select! {
+        prepared = program::prepare_application(args, configs) => prepared?,
+        code = signals.wait_for_termination() => return Ok(code),
+    };
+    // The program inherits it. What the nodes create meanwhile is inside their private directories.
+    rustix::process::umask(context.umask);
+    let started = program::start_program(args, variables, data, &context.variable_names);
+    restrict_umask();
+    let mut child = started?;
+    let ended = loop {
+        tokio::select! {
+            status = child.wait() => break status.map(|status| ExitCode::from(exit_code(status))),
+            signal = signals.recv() => child.forward_signal(signal),
+            Some(ended) = running.join_next() => break Err(unexpected_exit_failure(ended)),
+        }
+    };
+    child.terminate(tokio::time::Instant::now() + END_TIME_MIN).await;
+    relay.drain().await;
+    ended
+}
+
+async fn serve_until_signal(
+    args: &DevArgs,
+    mut configs: Vec<Config>,
+    place: &mut Option<DevDirectory>,
+    context: &DevProcessContext,
+) -> Result<ExitCode, Failure> {
     // Runs before anything exists that would need cleanup.
     let mut signals = ShutdownSignalReceiver::install_handlers()?;
-    let place = place.insert(DevDirectory::create_or_reuse(&args)?);
-    let greeting = |parts: &[PartStatus]| ready_message(&args, &configs, place.path(), parts);
-    let (_, drivers) = create_drivers(configs.clone(), place.path(), files, &log)?;
-    let nodes = tokio::select! {
-        nodes = start_cluster(drivers, greeting) => nodes?,
+    let place = place.insert(DevDirectory::create_or_reuse(args)?);
+    let admin = args.secure.then(|| secure_nodes(&mut configs, &place.absolute_path()?)).transpose()?;
+    let data = place.path();
+    let mut published: Option<DevProfileGuard> = None;
+    let greeting = |parts: &[PartStatus]| {
+        let store = context.profiles.as_ref();
+        match store.map_or(Ok(None), |store| DevProfileGuard::publish(store, args, admin.as_ref())) {
+            Ok(guard) => published = guard,
+            Err(failure) => tracing::warn!("cannot update your profiles: {failure}"),
+        }
+        let (profile, is_default) = match (&published, &admin) {
+            (Some(guard), _) => (Some(guard.profile.name.as_str()), guard.is_current),
+            (None, Some(admin)) => (Some(admin.name.as_str()), false),
+            (None, None) => (
+                None,
+                args.port == DEFAULT_PORT && store.is_some_and(|store| matches!(store.current(), Ok(None))),
+            ),
+        };
+        let is_terminal = std::io::stdout().is_terminal();
+        DevClusterGreeting { args, configs: &configs, data, parts, profile, is_default }.render(is_terminal)
+    };
+    let (_, drivers) = create_drivers(configs.clone(), data, context.files, &context.log)?;
+    let (end, mut running) = tokio::select! {
+        nodes = start_cluster(drivers, greeting) => supervise_nodes(nodes?),
         _ = signals.recv() => return Ok(ExitCode::SUCCESS),
     };
-    let (end, ending) = watch::channel(false);
-    let mut running = JoinSet::new();
-    for (driver, node) in nodes {
-        running.spawn_boxed(driver.supervise_node(node, ending.clone()));
-    }
     tokio::select! {
         // A node that exits on its own has failed; shut the others down gracefully.
         Some(ended) = running.join_next() => {
@@ -88,6 +205,18 @@ pub(crate) async fn run(
             }
         }
     }
+}
+
+/// Runs each node in a task until the returned sender says `true`.
+fn supervise_nodes(
+    nodes: Vec<(DevNodeDriver, RunningNode)>,
+) -> (watch::Sender<bool>, JoinSet<Result<(), Failure>>) {
+    let (end, ending) = watch::channel(false);
+    let mut running = JoinSet::new();
+    for (driver, node) in nodes {
+        running.spawn_boxed(driver.supervise_node(node, ending.clone()));
+    }
+    (end, running)
 }
 
 fn unexpected_exit_failure(ended: Result<Result<(), Failure>, tokio::task::JoinError>) -> Failure {
@@ -118,8 +247,10 @@ fn create_drivers(
         let traces = config.traces.export_config().map_err(Failure::Usage)?;
         let mut node_config: NodeConfig = (&config).into();
         descriptors::cap_connections(files, &mut node_config);
+        let tls =
+            Arc::new(Tls::new(config.tls.mode, config.tls.to_tls_settings()).map_err(Failure::from_error)?);
         let surroundings = ServiceStartupContext {
-            backups: BackupLauncher::new(&config, Arc::default()),
+            backups: BackupLauncher::new(&config, tls.clone()),
             custom_settings: config.services.1,
             settings: config.services.0,
             chunks: config.chunks,
@@ -128,7 +259,7 @@ fn create_drivers(
             log: log.clone(),
             playground: Some(playground.clone()),
             access,
-            tls: Arc::default(),
+            tls,
             traces,
         };
         Ok(DevNodeDriver::new(node_config, surroundings, first_token, seat))
@@ -169,41 +300,4 @@ async fn start_nodes(
     }
     // Together: this starts the services, and a node with a new disk needs those of the others.
     try_join_all(nodes.iter().map(|(driver, node)| driver.wait_ready(node))).await.map(drop)
-}
-
-/// The ready message. Programs may parse its first line. `parts` are those of a ready node, whose only failed listeners are
-/// those that cannot ask for a token.
-fn ready_message(args: &DevArgs, configs: &[Config], data: &Path, parts: &[PartStatus]) -> String {
-    let urls = Vec::from_iter(configs.iter().map(|config| format!("http://{}", config.http_listen)));
-    let kept = if args.data.is_some() { "kept" } else { "removed at the end" };
-    let mut text = format!("ready: {}  (data in {}, {kept}; Ctrl-C stops)\n", urls.join(" "), data.display());
-    let services = Vec::from_iter(configs.iter().map(|config| &config.services));
-    let mut closed = Vec::new();
-    for (index, (name, address)) in services[0].listen_addresses().enumerate() {
-        if parts
-            .iter()
-            .filter(|part| part.listen.as_deref() == Some(address))
-            .all(|part| PartState::from_name(part.state) == Some(PartState::Failed))
-        {
-            closed.push(name);
-            continue;
-        }
-        let addresses =
-            services.iter().filter_map(|services| Some(services.listen_addresses().nth(index)?.1));
-        text.push_str(&format!("{name}: {}\n", addresses.collect::<Vec<_>>().join(" ")));
-    }
-    if !closed.is_empty() {
-        let names = closed.join(",");
-        text.push_str(&format!(
-            "ports that cannot ask for a token stay closed; to open them: --set access.public={names}\n"
-        ));
-    }
-    let settings = &services[0].0;
-    for name in args.only.iter().filter(|name| *name != "console" && settings[*name].doors.is_none()) {
-        text.push_str(&format!("{name}: {}/v1/{name}\n", urls[0]));
-    }
-    if settings["console"].is_enabled {
-        text.push_str(&format!("open {}/ in a browser\n", urls[0]));
-    }
-    text
 }

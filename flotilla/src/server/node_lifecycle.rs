@@ -46,9 +46,9 @@ const LOW_PORT_ADVICE: &str =
 const DISK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const START_BYTES: u64 = 4 << 20;
 
-/// Sets the umask so that only this user can read the node's files.
-pub(crate) fn restrict_umask() {
-    rustix::process::umask(Mode::RWXG | Mode::RWXO);
+/// Sets the umask so that only this user can read the node's files, and returns the previous one.
+pub(crate) fn restrict_umask() -> Mode {
+    rustix::process::umask(Mode::RWXG | Mode::RWXO)
 }
 
 /// Fails with `advice` if an address cannot be bound, before a data directory is created for a node that cannot start.

@@ -98,6 +98,10 @@ impl Service for S3Service {
         "s3"
     }
 
+    fn required_services(&self) -> &'static [&'static str] {
+        &["files"]
+    }
+
     fn has_node_keys(&self) -> bool {
         false
     }

@@ -39,7 +39,7 @@ const ALL_VERBS: &str = "list show create delete";
 
 /// Commands without JSON output, and why.
 const WITHOUT_JSON: &[(&[&str], &str)] = &[
-    (&["dev", "server"], "they run until stopped, and log"),
+    (&["server"], "it runs until stopped, and logs"),
     (&["lock", "elect", "run"], "the output is that of the user's program"),
     (&["completions", "lab starter"], "they print a program"),
     (&["mapreduce hadoop"], "it takes the arguments of Hadoop Streaming"),

@@ -4,16 +4,15 @@ use crate::commands::cert::host::parse_host;
 use crate::server::config::{
     ServicesConfig, SystemdUnitSettings, is_loopback, is_unspecified, render_config,
 };
-use crate::server::dev::services::{PEER_PORTS_ABOVE, service_name_parser, with_dependencies};
+use crate::server::dev::services::{
+    PEER_PORTS_ABOVE, public_services, service_name_parser, with_dependencies,
+};
 use service_cli::Failure;
 use service_cli::arguments::{parent_folder, parse_bytes};
 use service_cli::profile::parse_profile_name;
 use std::path::Path;
 
 const HTTP_PORT_DEFAULT: u16 = 7101;
-
-/// Services whose protocols carry no token, so that their ports open only with `access.public`.
-const PUBLIC_SERVICES: [&str; 6] = ["balancer", "dns", "members", "syslog", "tftp", "web"];
 
 /// Settings on which the profile and the other nodes rely.
 const FIXED_SETTINGS: [&str; 6] = ["cluster", "node", "members", "join", "tls.mode", "access.tokens"];
@@ -152,8 +151,7 @@ impl ClusterPlan {
 
     /// The value of `access.public`.
     pub(super) fn public_services(&self) -> String {
-        let selected = with_dependencies(&self.services);
-        Vec::from_iter(PUBLIC_SERVICES.into_iter().filter(|name| selected.contains(name))).join(",")
+        public_services(&self.services).join(",")
     }
 
     /// The validated configuration of the node whose files are written to `folder`.

@@ -20,13 +20,15 @@ use toml::de::{DeTable, DeValue, ValueDeserializer};
 const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// Variables of other commands, which cause no warning.
-const OTHER_VARIABLES: [&str; 8] = [
+const OTHER_VARIABLES: [&str; 10] = [
     "FLOTILLA_ACME_CA_FILE",
     "FLOTILLA_ACME_DIRECTORY",
     "FLOTILLA_BACKUP_PASSPHRASE",
     "FLOTILLA_CA_FILE",
     "FLOTILLA_NODES",
     "FLOTILLA_PROFILE",
+    "FLOTILLA_CONFIG_HOME",
+    "FLOTILLA_URL",
     "FLOTILLA_TOKEN",
     "FLOTILLA_TOKEN_FILE",
 ];

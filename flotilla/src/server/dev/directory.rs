@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 /// Records the layout at the first start.
 const LAYOUT_FILE: &str = "dev.toml";
 
+const LAYOUT_BYTES_MAX: usize = 4 << 10;
+
 /// The file's name while it is being written.
 const LAYOUT_DRAFT: &str = "dev.draft";
 
@@ -42,11 +44,19 @@ struct DevClusterShape {
     nodes: u16,
     groups: u32,
     port: u16,
+    #[serde(default)]
+    secure: bool,
 }
 
 /// Whether `path` is a dev cluster's directory, with a subfolder per node.
 pub(crate) fn is_dev_directory(path: &Path) -> bool {
     path.join(LAYOUT_FILE).is_file()
+}
+
+/// The base port of a kept cluster. [`DevDirectory::create_or_reuse`] reports a record that cannot be read.
+pub(super) fn recorded_port(path: &Path) -> Option<u16> {
+    let text = common::text::read_text_file(&path.join(LAYOUT_FILE), LAYOUT_BYTES_MAX).ok()?;
+    toml::from_str::<DevClusterShape>(&text).ok().map(|shape| shape.port)
 }
 
 impl DevDirectory {
@@ -65,11 +75,21 @@ impl DevDirectory {
                 Ok(Self { path: temporary.path().to_owned(), temporary: Some(temporary) })
             }
             Some(path) => {
-                let birth = DevClusterShape { nodes: args.nodes, groups: args.groups, port: args.port };
+                let birth = DevClusterShape {
+                    nodes: args.nodes,
+                    groups: args.groups,
+                    port: args.port,
+                    secure: args.secure,
+                };
                 record_or_check_layout(path, &birth)?;
                 Ok(Self { path: path.clone(), temporary: None })
             }
         }
+    }
+
+    /// The directory, for programs with another working directory.
+    pub(super) fn absolute_path(&self) -> Result<PathBuf, Failure> {
+        std::path::absolute(&self.path).map_err(Failure::from_error)
     }
 
     /// The directory.
@@ -91,11 +111,12 @@ fn record_or_check_layout(path: &Path, birth: &DevClusterShape) -> Result<(), Fa
                 return Ok(());
             }
             Err(Failure::Usage(format!(
-                "{} was made with --nodes {} --groups {} --port {}: use the same options, or give another directory",
+                "{} was made with --nodes {} --groups {} --port {}{}: use the same options, or give another directory",
                 path.display(),
                 first.nodes,
                 first.groups,
-                first.port
+                first.port,
+                if first.secure { " --secure" } else { "" }
             )))
         }
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
@@ -103,7 +124,7 @@ fn record_or_check_layout(path: &Path, birth: &DevClusterShape) -> Result<(), Fa
                 path,
                 list_foreign_files(path).map_err(|error| refuse("read", error.to_string()))?,
             )?;
-            let text = toml::to_string(birth).expect("three numbers are plain data that TOML can hold");
+            let text = toml::to_string(birth).expect("the layout is plain data that TOML can hold");
             write_atomically(&file, &text).map_err(|error| refuse("write into", error.to_string()))
         }
         Err(error) => Err(refuse("read", error.to_string())),

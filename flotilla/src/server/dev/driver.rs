@@ -12,6 +12,7 @@ use super::control::{DevNodeCommand, NodeDriverChannelEnds};
 use super::switch::{FaultInjectingNetwork, LinkState};
 use crate::server::node_lifecycle::{self, RunningNode};
 use crate::server::services::ServiceStartupContext;
+use crate::server::tls_network::TlsNetwork;
 use access::Token;
 use kvserver::{NodeConfig, NodeDependencies};
 use raftstore::{DiskError, SledDisk, TcpNetwork};
@@ -21,6 +22,7 @@ use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use tls::TlsListenerAudience;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
@@ -71,10 +73,15 @@ impl DevNodeDriver {
     pub(super) async fn start_node(&self) -> Result<RunningNode, Failure> {
         self.peers.set_link_state(LinkState::Open);
         self.clients.set_link_state(LinkState::Open);
+        let tls = &self.surroundings.tls;
+        let secured = |switch: &FaultInjectingNetwork, audience| {
+            let refusals = Some(tls.refusals().clone());
+            Arc::new(TlsNetwork { tcp: Arc::new(switch.clone()), tls: tls.clone(), audience, refusals })
+        };
         let parts = NodeDependencies {
             first_token: self.first_token.clone(),
-            network: Arc::new(self.peers.clone()),
-            clients: Arc::new(self.clients.clone()),
+            network: secured(&self.peers, TlsListenerAudience::Nodes),
+            clients: secured(&self.clients, TlsListenerAudience::Clients),
             ..NodeDependencies::default()
         };
         node_lifecycle::start_node(self.config.clone(), parts, self.surroundings.clone(), TAKEN_PORT_ADVICE)

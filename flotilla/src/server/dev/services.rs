@@ -12,6 +12,15 @@ pub(crate) const PEER_PORTS_ABOVE: u16 = 100;
 /// Each address of a service takes a block of this many ports, one for each node.
 const PORT_BLOCK: usize = 10;
 
+/// Services whose protocols carry no token, so that their ports open only with `access.public`.
+const PUBLIC_SERVICES: [&str; 6] = ["balancer", "dns", "members", "syslog", "tftp", "web"];
+
+/// The value of `access.public` that opens the ports of `names` and their dependencies.
+pub(crate) fn public_services(names: &[String]) -> Vec<String> {
+    let selected = with_dependencies(names);
+    PUBLIC_SERVICES.into_iter().filter(|name| selected.contains(name)).map(str::to_owned).collect()
+}
+
 /// Accepts the name of a service, and lists all names in its error.
 pub(crate) fn service_name_parser() -> PossibleValuesParser {
     PossibleValuesParser::new(all_services().iter().map(|service| service.name()))
@@ -82,6 +91,12 @@ mod tests {
         let enabled: Vec<&String> = enabled.map(|(name, _)| name).collect();
         assert_eq!(enabled, ["bus", "mapreduce", "redis", "schedule", "work"]);
         assert_eq!(services.listen_addresses().collect::<Vec<_>>(), [("redis", "127.0.0.1:7171")]);
+    }
+
+    /// The commands for files work wherever S3 runs.
+    #[test]
+    fn s3_brings_files() {
+        assert!(dev_services_config(7101, &["s3".to_owned()]).0["files"].is_enabled);
     }
 
     /// A service requires only services that exist.

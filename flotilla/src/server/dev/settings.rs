@@ -2,10 +2,11 @@
 
 use super::arguments::DevArgs;
 use super::driver::TAKEN_PORT_ADVICE;
-use super::services::dev_services_config;
+use super::services::{dev_services_config, public_services};
 use crate::descriptors::raise_open_file_limit;
 use crate::server::config::{Config, ConfigOverrides, FoundingMembers, TracesConfig, load_config_over};
 use crate::server::node_lifecycle;
+use access::TokenMode;
 use proto::NodeId;
 use raftstore::RaftMemberAddresses;
 use service_cli::Failure;
@@ -14,7 +15,7 @@ use service_cli::Failure;
 /// are meant for a server.
 pub(super) fn load_node_configs(args: &DevArgs) -> Result<Vec<Config>, Failure> {
     let address = |node| RaftMemberAddresses { peer: args.peer_address(node), http: args.http_address(node) };
-    let defaults = Config {
+    let mut defaults = Config {
         cluster: "dev".into(),
         groups: args.groups,
         members: FoundingMembers((1..=args.nodes).map(|node| (NodeId(node.into()), address(node))).collect()),
@@ -27,6 +28,10 @@ pub(super) fn load_node_configs(args: &DevArgs) -> Result<Vec<Config>, Failure> 
         },
         ..Config::default()
     };
+    if args.secure {
+        defaults.access.tokens = TokenMode::Required;
+        defaults.access.public = public_services(&args.only);
+    }
     let flags = ConfigOverrides { flags: &args.set, ..ConfigOverrides::default() };
     let files = Some(raise_open_file_limit());
     let (shared, warnings) =
@@ -66,7 +71,8 @@ fn refusal(path: &str) -> Option<&'static str> {
         "groups" => Some("use --groups"),
         "log" => Some("use --log"),
         "node" | "members" | "join" => Some("use --nodes"),
-        "cluster" | "tls" | "worker_threads" | "spread_groups" | "founding_wait_ms" => {
+        "tls" => Some("use --secure; otherwise it needs `flotilla server`"),
+        "cluster" | "worker_threads" | "spread_groups" | "founding_wait_ms" => {
             Some("it needs `flotilla server`")
         }
         _ if path.ends_with("listen") || path.ends_with("advertise") => {

@@ -1,13 +1,10 @@
 //! Tests that inject faults into the nodes of a `flotilla dev` cluster.
 
 use super::*;
-use crate::node_fetcher::ReqwestNodeFetcher;
-use cluster_health::NodeHttpFetcher;
 use common::btree::CollectBTree;
 use kvserver::service::{GroupReplicaStatus, NodeStatus, Role};
 use service_host::{Action, NodeState};
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU32, Ordering};
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// Timeout for conditions that normally take seconds, generous for busy machines.
@@ -18,9 +15,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The open-file limit per node.
 const FILES: usize = 3_000;
-
-/// Distinguishes the test clusters of this process.
-static TRIALS: AtomicU32 = AtomicU32::new(0);
 
 /// Polls until `look` returns a value.
 async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
@@ -37,43 +31,55 @@ async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> 
 /// A three-node cluster with one data group, and a client for it.
 struct TestDevCluster {
     args: DevArgs,
+    credentials: client::Credentials,
     http: reqwest::Client,
     playground: Arc<dyn Playground>,
     shutdown: watch::Sender<bool>,
     running: JoinSet<Result<(), Failure>>,
+    _reservation: Option<std::net::TcpListener>,
     // Dropped last: the nodes write there.
     _place: DevDirectory,
 }
 
 impl TestDevCluster {
-    async fn start() -> Self {
-        // Below the ephemeral port range. Each cluster starts its search at another port.
-        let serial = std::process::id().wrapping_add(TRIALS.fetch_add(17, Ordering::Relaxed));
-        let first = 12_000 + u16::try_from(serial % 40).expect("less than 40") * 200;
-        let on_port = |port| DevArgs { nodes: 3, groups: 1, port, ..DevArgs::default() };
-        let mut candidates = (first..20_000).chain(12_000..first).step_by(200).map(on_port);
-        let configs = |args: &DevArgs| settings::load_node_configs(args).expect("a good configuration");
-        let args = candidates
-            .find(|args| settings::check_ports(&configs(args)).is_ok())
-            .expect("there are free ports");
+    async fn start(secure: bool) -> Self {
+        let mut args = DevArgs { nodes: 3, groups: 1, secure, ..DevArgs::default() };
+        let reservation = ports::reserve_ports(&mut args).expect("there are free ports");
+        let mut configs = settings::load_node_configs(&args).expect("a good configuration");
         let place = DevDirectory::create_or_reuse(&args).expect("a temporary directory can be made");
+        let mut credentials = client::Credentials::default();
+        if secure {
+            let token = secure_nodes(&mut configs, place.path()).unwrap().token.unwrap();
+            credentials =
+                credentials.with_token(&token).unwrap().with_authority(&configs[0].tls.authority).unwrap();
+        }
         let log = Arc::new(LogTail::new(1));
         let (playground, drivers) =
-            create_drivers(configs(&args), place.path(), 3 * FILES, &log).expect("a good configuration");
+            create_drivers(configs, place.path(), 3 * FILES, &log).expect("a good configuration");
         let nodes = start_cluster(drivers, |_| String::new()).await.expect("the cluster starts");
-        let (end, ending) = watch::channel(false);
-        let running =
-            nodes.into_iter().map(|(driver, node)| driver.supervise_node(node, ending.clone())).collect();
-        let http =
-            client::Credentials::default().http().pool_max_idle_per_host(0).timeout(Duration::from_secs(5));
-        let http = http.build().expect("a client without certificates can be built");
-        Self { args, http, playground, shutdown: end, running, _place: place }
+        let (shutdown, running) = supervise_nodes(nodes);
+        let http = credentials.http().pool_max_idle_per_host(0).timeout(Duration::from_secs(5));
+        let http = http.build().expect("a client can be built");
+        Self {
+            args,
+            credentials,
+            http,
+            playground,
+            shutdown,
+            running,
+            _reservation: reservation,
+            _place: place,
+        }
+    }
+
+    fn url(&self, node: u16, path: &str) -> String {
+        self.credentials.url(&self.args.http_address(node), path)
     }
 
     /// The group of data as node `node` sees it.
     async fn group(&self, node: u16) -> Option<GroupReplicaStatus> {
-        let status: NodeStatus =
-            ReqwestNodeFetcher(self.http.clone()).fetch_status(&self.args.http_address(node)).await.ok()?;
+        let response = self.http.get(self.url(node, "/v1/status")).send().await.ok()?;
+        let status: NodeStatus = serde_json::from_slice(&response.bytes().await.ok()?).ok()?;
         status.groups.into_iter().find(|group| group.id == 1)
     }
 
@@ -101,7 +107,7 @@ impl TestDevCluster {
 
     /// Writes `key` through `node`, with retries.
     async fn put(&self, node: u16, key: &str) {
-        let url = format!("http://{}/v1/kv/{key}", self.args.http_address(node));
+        let url = self.url(node, &format!("/v1/kv/{key}"));
         eventually("the write is acknowledged", async || {
             let answer = self.http.put(&url).body(key.to_owned()).send().await.ok()?;
             answer.status().is_success().then_some(())
@@ -111,7 +117,7 @@ impl TestDevCluster {
 
     /// Reads `key` through `node`, with retries.
     async fn assert_readable(&self, node: u16, key: &str) {
-        let url = format!("http://{}/v1/kv/{key}", self.args.http_address(node));
+        let url = self.url(node, &format!("/v1/kv/{key}"));
         eventually("the key is read", async || {
             let answer = self.http.get(&url).send().await.ok()?;
             (answer.text().await.ok()? == key).then_some(())
@@ -131,7 +137,7 @@ impl TestDevCluster {
 /// follows.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_is_cut_off_and_rejoins() {
-    let trial = TestDevCluster::start().await;
+    let trial = TestDevCluster::start(false).await;
     let old = trial.leader(&[1, 2, 3]).await;
     trial.put(old, "before").await;
     trial.act(old, Action::CutOff).await.expect("a node that runs can be cut off");
@@ -155,10 +161,10 @@ async fn a_leader_is_cut_off_and_rejoins() {
 }
 
 /// A stopped node restarts on its data and ports; a paused one answers only after resuming. The cluster shuts down cleanly
-/// in any state.
+/// in any state. All of that holds with TLS and tokens.
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_stop_and_pause() {
-    let trial = TestDevCluster::start().await;
+    let trial = TestDevCluster::start(true).await;
     trial.put(1, "before").await;
     for _ in 0..2 {
         trial.act(1, Action::Stop).await.expect("a node that runs can be stopped");

@@ -16,5 +16,7 @@
 mod dialer;
 mod pool;
 mod ports;
+mod variables;
 
 pub use ports::ApplicationRelay;
+pub use variables::{FOREIGN_VARIABLES, program_variables};

@@ -1,26 +1,16 @@
 //! `flotilla run --app`: gives the program its application's variables, and keeps the relay's view of the cluster current.
 
-use applications::{ApplicationSettings, ApplicationVariables, discover};
+use applications::{ApplicationVariables, discover};
 use client::{Client, Config};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use service_cli::profile::{NO_PROFILE, PROFILE_VARIABLE};
 use service_cli::{Failure, credentials};
-use service_relay::ApplicationRelay;
+use service_relay::{ApplicationRelay, program_variables};
 use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
-
-/// Inherited, these would give the program another identity, or lead it past the relay.
-pub(super) const FOREIGN_VARIABLES: &[&str] = &[
-    "FLOTILLA_TOKEN_FILE",
-    "AWS_PROFILE",
-    "AWS_SESSION_TOKEN",
-    "AWS_SECURITY_TOKEN",
-    "AWS_ENDPOINT_URL_S3",
-    "REDISCLI_AUTH",
-];
 
 /// How often the nodes' addresses and the certificate authority are read again.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
@@ -60,7 +50,16 @@ impl RelayedApplication {
         let ca_file = authority.as_ref().map(|(file, _)| file.as_path());
         let relay = ApplicationRelay::start(ca_file, &settings.addresses, &settings.silent_nodes)
             .map_err(|error| Failure::Failed(format!("cannot start the relay: {error}")))?;
-        let variables = program_variables(settings, &relay, &config.seeds);
+        let mut variables = program_variables(
+            settings,
+            &relay,
+            &config.seeds,
+            credentials::process_token(),
+            credentials::ca_file(),
+        );
+        if credentials::process_profile().is_none() {
+            variables.insert(PROFILE_VARIABLE, NO_PROFILE.to_owned());
+        }
         Ok(Self { variables, relay, name: name.to_owned(), client, config, authority })
     }
 
@@ -118,35 +117,4 @@ fn find_authority_file() -> Result<Option<PathBuf>, Failure> {
         }
         _ => Ok(credentials::ca_file().map(PathBuf::from)),
     }
-}
-
-fn program_variables(
-    mut settings: ApplicationSettings,
-    relay: &ApplicationRelay,
-    seeds: &[String],
-) -> ApplicationVariables {
-    settings.pin_s3_public_url();
-    let secrets = settings.credentials(credentials::process_token());
-    let mut variables = applications::variables(&settings.application, &secrets, relay.local_addresses());
-    // flotilla's own clients learn all nodes' addresses from the first, and fail over by themselves. Behind the relay they
-    // would send the token to those addresses in plaintext.
-    if let Some(relayed) = variables.insert("FLOTILLA_NODES", seeds.join(",")) {
-        variables.insert("FLOTILLA_URL", format!("http://{relayed}"));
-    }
-    if let Some(file) = credentials::ca_file() {
-        variables.insert("FLOTILLA_CA_FILE", file.display().to_string());
-    }
-    if credentials::process_profile().is_none() {
-        variables.insert(PROFILE_VARIABLE, NO_PROFILE.to_owned());
-    }
-    // An HTTP proxy would receive the secrets in plaintext, and could not reach these ports.
-    for (name, other) in [("no_proxy", "NO_PROXY"), ("NO_PROXY", "no_proxy")] {
-        let hosts = match std::env::var(name).or_else(|_| std::env::var(other)).unwrap_or_default().as_str() {
-            "" => "127.0.0.1".to_owned(),
-            "*" => "*".to_owned(),
-            hosts => format!("{hosts},127.0.0.1"),
-        };
-        variables.insert(name, hosts);
-    }
-    variables
 }

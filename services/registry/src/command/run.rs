@@ -1,6 +1,6 @@
 //! `flotilla run`: runs a program, keeps it registered while it runs, and relays its connections to the cluster.
 
-use super::application::{FOREIGN_VARIABLES, RelayedApplication};
+use super::application::RelayedApplication;
 use super::owner_file::{OwnerLockFile, random_owner};
 use super::registry_api::RegistryConnection;
 use super::script_check::HealthCheckScript;
@@ -186,7 +186,7 @@ pub(super) async fn run_program(args: RunArgs) -> Result<ExitCode, Failure> {
     if let Some(InstanceRegistrar { service, instance, .. }) = &registrar {
         variables.extend([("FLOTILLA_SERVICE", service.clone()), ("FLOTILLA_INSTANCE", instance.clone())]);
     }
-    let removed = if application.is_some() { FOREIGN_VARIABLES } else { &[] };
+    let removed = if application.is_some() { service_relay::FOREIGN_VARIABLES } else { &[] };
     let mut program = SupervisedProcess::start_program_without(
         &args.command,
         &variables,

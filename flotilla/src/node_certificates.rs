@@ -1,0 +1,183 @@
+//! Writes a private certificate authority and the nodes' certificates, for `flotilla cert`, `init` and `dev --secure`.
+
+use common::text::{TextError, read_bytes, read_text_file};
+use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
+use raftstore::{SystemClock, WallClockSource};
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyPair, KeyUsagePurpose, date_time_ymd,
+};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use serde_json::json;
+use service_cli::Failure;
+use service_cli::atomic_file::{AtomicFile, OPEN, SECRET};
+use service_cli::output::OutputFormat;
+use service_cli::terminal::print_text;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const PEM_BYTES_MAX: usize = 16 << 20;
+
+/// The name of every generated authority; their keys distinguish them.
+const AUTHORITY: &str = "flotilla";
+
+/// The authority's validity period.
+const AUTHORITY_YEARS: i64 = 10;
+
+/// Writes a new key to `STEM-key.pem`, then its certificate to `STEM.pem`. Returns the certificate's path and the key's.
+pub(crate) fn write_node_certificate(
+    authority: &Issuer<'static, KeyPair>,
+    name: &str,
+    hosts: Vec<String>,
+    lasts: Duration,
+    folder: &Path,
+    stem: &str,
+) -> Result<(PathBuf, PathBuf), Failure> {
+    let failed = |error: rcgen::Error| Failure::Failed(format!("cannot make a certificate: {error}"));
+    let key = KeyPair::generate().map_err(failed)?;
+    let mut params = CertificateParams::new(hosts)
+        .map_err(|error| Failure::Usage(format!("{name}: invalid certificate host: {error}")))?;
+    params.distinguished_name = distinguished_name(name);
+    params.use_authority_key_identifier_extension = true;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages =
+        vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    set_validity(&mut params, lasts);
+    let certificate = params.signed_by(&key, authority).map_err(failed)?;
+    let (path, key_path) = (folder.join(format!("{stem}.pem")), folder.join(format!("{stem}-key.pem")));
+    AtomicFile::write(&key_path, &key.serialize_pem(), SECRET)?;
+    AtomicFile::write(&path, &certificate.pem(), OPEN)?;
+    Ok((path, key_path))
+}
+
+/// Loads the folder's authority, or creates one and reports that in the format `output`.
+pub(crate) fn load_or_create_authority(
+    folder: &Path,
+    output: Option<OutputFormat>,
+) -> Result<Issuer<'static, KeyPair>, Failure> {
+    let failed = |error: rcgen::Error| Failure::Failed(format!("cannot make an authority: {error}"));
+    let (path, key_path) = (folder.join("authority.pem"), folder.join("authority-key.pem"));
+    let mut params = CertificateParams::default();
+    params.distinguished_name = distinguished_name(AUTHORITY);
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    set_validity(&mut params, Duration::from_secs(AUTHORITY_YEARS as u64 * 365 * 24 * 3_600));
+    let key = match read_text_file(&key_path, PEM_BYTES_MAX) {
+        Ok(text) => {
+            let key = KeyPair::from_pem(&text)
+                .map_err(|error| Failure::Failed(format!("{} is no key: {error}", key_path.display())))?;
+            check_key_matches(&path, &key_path, &key)?;
+            key
+        }
+        Err(error) if error.is_not_found() => {
+            if path.exists() {
+                let why = format!("{} is there without its key {}", path.display(), key_path.display());
+                return Err(Failure::Failed(why));
+            }
+            let key = KeyPair::generate().map_err(failed)?;
+            AtomicFile::write(&key_path, &key.serialize_pem(), SECRET)?;
+            key
+        }
+        Err(error) => return Err(Failure::on_path("read", &key_path, error)),
+    };
+    // An interrupted command may have left only the key.
+    if !path.exists() {
+        AtomicFile::write(&path, &params.self_signed(&key).map_err(failed)?.pem(), OPEN)?;
+        output.map_or(Ok(()), |output| print_written(output, &path, &key_path))?;
+    }
+    Ok(Issuer::new(params, key))
+}
+
+/// Rejects a key that does not match the authority certificate beside it. That file may be absent, or list several
+/// authorities during a rotation.
+fn check_key_matches(path: &Path, key_path: &Path, key: &KeyPair) -> Result<(), Failure> {
+    let text = match fs::File::open(path)
+        .map_err(TextError::from)
+        .and_then(|file| read_bytes(file, PEM_BYTES_MAX))
+    {
+        Err(error) if error.is_not_found() => return Ok(()),
+        text => text.map_err(|error| Failure::on_path("read", path, error))?,
+    };
+    let known = CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>();
+    let known = known.map_err(|error| {
+        Failure::Failed(format!("{} has a certificate that cannot be read: {error}", path.display()))
+    })?;
+    // A certificate contains the raw bytes of its public key.
+    let own = key.public_key_raw();
+    match known.iter().any(|certificate| certificate.windows(own.len()).any(|bytes| bytes == own)) {
+        true => Ok(()),
+        false => Err(Failure::Failed(format!(
+            "{} does not belong to {}: put the right key there, or begin in an empty folder",
+            key_path.display(),
+            path.display()
+        ))),
+    }
+}
+
+fn distinguished_name(name: &str) -> DistinguishedName {
+    let mut names = DistinguishedName::new();
+    names.push(DnType::CommonName, name);
+    names
+}
+
+/// Sets the validity period: from a day ago, to allow for clock skew, until exactly `lasts` from now.
+fn set_validity(params: &mut CertificateParams, lasts: Duration) {
+    let now = i64::try_from(SystemClock.now_ms() / 1_000).unwrap_or_default();
+    let now = Timestamp::from_second(now).unwrap_or_default();
+    let moment = |time: Timestamp| {
+        let at = TimeZone::UTC.to_datetime(time);
+        let day = date_time_ymd(at.year().into(), at.month().unsigned_abs(), at.day().unsigned_abs());
+        let [hours, minutes, seconds] =
+            [at.hour(), at.minute(), at.second()].map(|part| u64::from(part.unsigned_abs()));
+        day + Duration::from_secs((hours * 60 + minutes) * 60 + seconds)
+    };
+    let after = |time: SignedDuration| now.checked_add(time).unwrap_or(Timestamp::MAX);
+    params.not_before = moment(after(SignedDuration::from_hours(-24)));
+    params.not_after = moment(after(SignedDuration::try_from(lasts).unwrap_or(SignedDuration::MAX)));
+}
+
+pub(crate) fn print_written(output: OutputFormat, certificate: &Path, key: &Path) -> Result<(), Failure> {
+    let [certificate, key] = [certificate, key].map(Path::to_string_lossy);
+    print_text(&match output {
+        OutputFormat::Text => format!("{certificate} and {key}\n"),
+        OutputFormat::Json => format!("{}\n", json!({"certificate": certificate, "key": key})),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An authority accepts its own key, also when listed beside another authority, and rejects the other's key.
+    #[test]
+    fn keys_belong_to_their_authority() {
+        let folders = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
+        let [own, other] = folders.each_ref().map(|folder| folder.path());
+        for folder in [own, other, own] {
+            load_or_create_authority(folder, None).expect("an authority");
+        }
+        let both = [other, own].map(|folder| fs::read_to_string(folder.join("authority.pem")).expect("read"));
+        fs::write(own.join("authority.pem"), both.concat()).expect("written");
+        load_or_create_authority(own, None).expect("one of two");
+        fs::copy(other.join("authority.pem"), own.join("authority.pem")).expect("copied");
+        let Err(refused) = load_or_create_authority(own, None) else { panic!("it is another's") };
+        let refused = refused.to_string();
+        assert!(refused.contains("does not belong"), "{refused}");
+    }
+
+    /// A certificate is valid for the requested time, not rounded to a midnight.
+    #[test]
+    fn certificates_last_to_the_second() {
+        let now = || i64::try_from(SystemClock.now_ms() / 1_000).expect("a time of day");
+        for hours in [12, 36] {
+            let (mut params, began) = (CertificateParams::default(), now());
+            set_validity(&mut params, Duration::from_secs(hours * 3_600));
+            let lasts = i64::try_from(hours * 3_600).expect("few");
+            let ends = params.not_after.unix_timestamp();
+            assert!((began + lasts..=now() + lasts).contains(&ends), "{hours} h: {ends}");
+        }
+    }
+}
