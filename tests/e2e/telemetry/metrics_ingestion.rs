@@ -103,7 +103,7 @@ async fn pushes_store_what_is_valid(cluster: &IngestionCluster) {
 
 async fn otlp_reports_what_it_rejects(cluster: &IngestionCluster) {
     let now_ns = cluster.now_ms().await * 1_000_000;
-    let sum = |name, temporality, time_ns| json!({"name": name, "sum": {"aggregationTemporality": temporality, "dataPoints": [{"timeUnixNano": time_ns, "asInt": 5}]}});
+    let sum = |name, temporality, time_ns| json!({"name": name, "sum": {"aggregationTemporality": temporality, "dataPoints": [{"timeUnixNano": time_ns, "asInt": 5, "exemplars": [{"asInt": 1}]}]}});
     let metrics =
         [sum("otlp.kept", 2, now_ns), sum("otlp.delta", 1, now_ns), sum("otlp.early", 2, 2 * now_ns)];
     let request = json!({"resourceMetrics": [{"scopeMetrics": [{"metrics": metrics}]}]});
@@ -111,7 +111,7 @@ async fn otlp_reports_what_it_rejects(cluster: &IngestionCluster) {
     let names_both = reply.contains("otlp.delta") && reply.contains("otlp_early");
     assert!(status == 200 && reply.contains(r#""rejectedDataPoints":"2""#) && names_both, "{status} {reply}");
     assert_eq!(cluster.value(r#"sum({__name__=~"otlp.*"})"#).await, Some(5.0));
-    cluster.await_drops("first", json!({"delta_temporality": 1})).await;
+    cluster.await_drops("first", json!({"delta_temporality": 1, "exemplar": null})).await;
 
     let records = ["kept".to_owned(), "x".repeat(300_000)].map(|text| json!({"body": {"stringValue": text}}));
     let request = json!({"resourceLogs": [{"scopeLogs": [{"logRecords": records}]}]});
