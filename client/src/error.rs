@@ -3,6 +3,9 @@
 
 use proto::{Code, ErrorClass, ErrorReason, FailureOutcome, Version};
 
+const NO_EFFECT: &str = "the request had no effect";
+const UNKNOWN_EFFECT: &str = "the request may or may not have taken effect";
+
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -17,7 +20,7 @@ pub enum Error {
         current: Version,
     },
     /// The request was rejected and had no effect. It will fail again unless it is changed.
-    #[error("{code}: {message}")]
+    #[error("{code}: {}", strip_status(.message))]
     Rejected {
         /// The reason for the rejection.
         code: Code,
@@ -26,7 +29,7 @@ pub enum Error {
     },
     /// The request had no effect and is safe to retry. This assumes that the network never redelivers a request after its
     /// reply; TCP does not, and a proxy must not.
-    #[error("not carried out after {attempts} attempts, last: {last}")]
+    #[error("{}: {last}", NO_EFFECT)]
     Unavailable {
         /// The number of attempts.
         attempts: u32,
@@ -34,7 +37,7 @@ pub enum Error {
         last: String,
     },
     /// The write may have taken effect, or still may. Check before retrying: a new call is a separate write.
-    #[error("may or may not have been carried out after {attempts} attempts, last: {last}")]
+    #[error("{}: {last}", UNKNOWN_EFFECT)]
     Indeterminate {
         /// The number of attempts, all under the same stamp.
         attempts: u32,
@@ -81,6 +84,15 @@ impl Error {
         ErrorReason::decode(code.class(), message)
     }
 
+    /// The message for people, without the code of a rejection.
+    #[doc(hidden)]
+    pub fn explanation(&self) -> String {
+        match self {
+            Self::Rejected { message, .. } => strip_status(message).to_owned(),
+            _ => self.to_string(),
+        }
+    }
+
     fn code(&self) -> Code {
         match self {
             Self::NotFound => Code::NotFound,
@@ -112,8 +124,24 @@ impl Error {
 
     /// An undecodable reply leaves the request's outcome unknown.
     pub(crate) fn malformed_reply(why: impl std::fmt::Display) -> Self {
-        Self::Indeterminate { attempts: 1, last: format!("answer is none: {why}") }
+        Self::Indeterminate { attempts: 1, last: format!("cannot read the answer: {why}") }
     }
+}
+
+/// `message` without the statuses and outcomes that clients have added on its way. A service passes on the message of its own
+/// client, but only the last client knows the outcome of the whole call.
+pub(crate) fn strip_labels(message: &str) -> String {
+    let is_label = |part: &str| part == NO_EFFECT || part == UNKNOWN_EFFECT || is_status(part);
+    Vec::from_iter(message.split(": ").filter(|part| !part.is_empty() && !is_label(part))).join(": ")
+}
+
+/// A rejection's message without the HTTP status at its start, which is there for programs.
+fn strip_status(message: &str) -> &str {
+    message.split_once(": ").filter(|(first, _)| is_status(first)).map_or(message, |(_, rest)| rest)
+}
+
+fn is_status(text: &str) -> bool {
+    text.strip_prefix("status ").is_some_and(|number| number.parse::<u16>().is_ok())
 }
 
 impl proto::IntoError for Error {

@@ -167,7 +167,7 @@ impl Client {
         let is_long_poll = matches!(retry, RetryAndTimeoutPolicy::LongPoll(_));
         let is_read = is_long_poll || retry == RetryAndTimeoutPolicy::EachNodeOnce;
         let (spin, mut tried) = (self.core.shared.random.tie_break_offset(), TriedNodes::default());
-        let (mut attempts, mut last, mut all_failed_at) = (0, "deadline passed".to_owned(), None);
+        let (mut attempts, mut last, mut all_failed_at) = (0, None::<String>, None);
         // Whether a node of this round may serve the request later.
         let mut may_recover = false;
         // Whether an unanswered attempt may have taken effect.
@@ -196,7 +196,9 @@ impl Client {
                 AttemptFailureCause::Malformed if is_long_poll => return Err(fault.into_error()),
                 AttemptFailureCause::Malformed => return Err(Error::malformed_reply(fault.message)),
                 AttemptFailureCause::UnknownPath => tried.allow_silent_nodes(),
-                _ => last = format!("{}: {}", lane.address(), fault.describe_failure()),
+                // One node that is down does not explain why the others have failed.
+                AttemptFailureCause::ConnectionRefused if last.is_some() => {}
+                _ => last = Some(format!("{}: {}", lane.address(), fault.describe_failure())),
             }
             is_unsettled |= fault.outcome == FailureOutcome::Unknown
                 && matches!(
@@ -239,7 +241,7 @@ impl Client {
                 }
             }
         }
-        Err(Error::unanswered(attempts, last, is_unsettled))
+        Err(Error::unanswered(attempts, last.unwrap_or_else(|| "deadline passed".to_owned()), is_unsettled))
     }
 
     /// The timing of an attempt that starts now. Before a write that it waits long for, it checks that the node responds.

@@ -2,7 +2,7 @@
 // Repeats steps that miss one of flotilla's own deadlines on an overloaded machine.
 
 /** The error of a request that the cluster has certainly not applied, as during a long election. */
-export const NOT_APPLIED = /not carried out after \d+ attempt/;
+export const NOT_APPLIED = /the request had no effect/;
 
 const ATTEMPTS_MAX = 4;
 

@@ -22,7 +22,7 @@ async fn what_is_new_waits_for_the_end_of_an_upgrade() {
     let refused = run(["lock", "l", "--nodes", &cluster.seeds().join(","), "--", "true"]).await;
     // The command fails without retrying until its timeout.
     let names_it =
-        refused.stderr.contains("`flotilla upgrade finish`") && !refused.stderr.contains("attempts");
+        refused.stderr.contains("`flotilla upgrade finish`") && !refused.stderr.contains("the request ");
     assert!(refused.code() == Some(125) && names_it, "{}", refused.stderr);
     let output = cluster.flotilla(0, "upgrade").await.all_text();
     assert!(output.starts_with("the cluster is at level 1\n"), "{output}");

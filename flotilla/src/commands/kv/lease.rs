@@ -176,7 +176,7 @@ async fn show_lease(
         RouteSender::exchange(client, &call).await.map_err(|failure| name_missing_lease(lease, failure))?;
     let text = String::from_utf8_lossy(&seen).into_owned();
     let LeaseTtlResponse { ttl_ms, left_ms, keys } = serde_json::from_str(&text)
-        .map_err(|error| Failure::Failed(format!("answer is none: {error}: {text}")))?;
+        .map_err(|error| Failure::Failed(format!("cannot read the answer: {error}: {text}")))?;
     let row = |AttachedKey { space, key, b64 }| vec![space, if b64 { key + " (base64)" } else { key }];
     let table = keys.map(|keys| format_table(&["SPACE", "KEY"], keys.into_iter().map(row)));
     let shown = format!("{left_ms} ms left of {ttl_ms}\n\n{}", table.unwrap_or_default());

@@ -56,6 +56,10 @@ impl ClusterStatusCollector {
         let Some(unreachable) = all_unreachable_message(&reports) else {
             return Ok(ClusterStatusReports { cluster, reports });
         };
+        // A node that refuses the token or the TLS settings has answered.
+        if reports.iter().any(|report| report.error.as_ref().is_some_and(|error| error.remedy.is_some())) {
+            return Err(Failure::Failed(unreachable));
+        }
         let unready = first_unready_reason(self.seeds.clone()).await?;
         Err(Failure::Failed(unready.unwrap_or_else(|| format!("no node answered: {unreachable}"))))
     }

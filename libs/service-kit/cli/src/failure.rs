@@ -142,8 +142,8 @@ impl From<client::Error> for Failure {
             }
             (Some(remedy), error) => Self::from_error(format!("{error}; {}", remedy.advice())),
             // The message says what is wrong, which is usually not the command line.
-            (_, client::Error::Rejected { code: Code::BadRequest | Code::NotFound, message }) => {
-                Self::from_error(message)
+            (_, error @ client::Error::Rejected { code: Code::BadRequest | Code::NotFound, .. }) => {
+                Self::from_error(error.explanation())
             }
             // Here 3 and 4 are about the key: a script must not take a missing space for a missing key.
             (_, error) => Self::from_error(error),
