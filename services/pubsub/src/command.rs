@@ -13,7 +13,7 @@ use serde_json::json;
 use service_cli::arguments::{parse_bytes, parse_duration, to_millis};
 use service_cli::escape::escape_line;
 use service_cli::output::{OutputFormat, write_line};
-use service_cli::terminal::print_text;
+use service_cli::terminal::{format_bytes, format_duration_ms, format_table, print_text};
 use service_cli::{CliCommand, CommandHelpGroup, Failure, ResourceFlags, RouteCall};
 use service_host::Command;
 use service_host::html::url_encode;
@@ -109,6 +109,9 @@ struct CreateArgs {
 async fn run(PubSubArgs { flags, ack_timeout, words, command }: PubSubArgs) -> Result<(), Failure> {
     let command = resolve_command(command, &words, ack_timeout)?;
     let client = flags.connect().await?;
+    if matches!(command, PubSubCommand::List) && flags.output.is_text_on_terminal() {
+        return print_text(&format_topic_table(&fetch_overview(&client).await?));
+    }
     let text = execute(&client, command, flags.output).await?;
     match flags.output {
         OutputFormat::Text => print_text(&text),
@@ -152,9 +155,7 @@ fn resolve_command(
 
 /// Returns the text to print.
 async fn execute(client: &Client, command: PubSubCommand, output: OutputFormat) -> Result<String, Failure> {
-    let call =
-        RouteCall::get("/v1/pubsub").on_read_error(Failure::from_error).on_decode_error(Failure::from_error);
-    let overview = &call.fetch::<TopicsOverview>(client).await?;
+    let overview = &fetch_overview(client).await?;
     match command {
         PubSubCommand::List => Ok(list(overview, output)),
         PubSubCommand::Show { topic } => show(overview, &topic, output),
@@ -169,6 +170,39 @@ async fn execute(client: &Client, command: PubSubCommand, output: OutputFormat) 
             Err(Failure::Missing(format!("{} has no setting of its own", escape_line(topic))))
         }
     }
+}
+
+async fn fetch_overview(client: &Client) -> Result<TopicsOverview, Failure> {
+    let call =
+        RouteCall::get("/v1/pubsub").on_read_error(Failure::from_error).on_decode_error(Failure::from_error);
+    call.fetch(client).await
+}
+
+/// The stored topics, then the settings that name none of them.
+fn format_topic_table(overview: &TopicsOverview) -> String {
+    let row = |name: &str, kept: Option<&TopicSummary>, setting: Option<&TopicRetentionSetting>| {
+        let cells = [
+            Some(name.to_owned()),
+            kept.map(|kept| kept.messages.to_string()),
+            kept.and_then(|kept| kept.bytes).map(format_bytes),
+            kept.and_then(|kept| kept.partitions).map(|count| count.to_string()),
+            setting.and_then(|setting| setting.count_max).map(|count| count.to_string()),
+            setting.and_then(|setting| setting.bytes_max).map(format_bytes),
+            setting.and_then(|setting| setting.age_ms_max).map(format_duration_ms),
+            setting.map(|setting| format_duration_ms(setting.ack_timeout_ms())),
+        ];
+        Vec::from(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())))
+    };
+    let stored = overview.kept.iter().map(|kept| &kept.topic).collect_set();
+    let empty = overview.settings.iter().filter(|(name, _)| !stored.contains(name));
+    let topics = overview
+        .kept
+        .iter()
+        .map(|kept| row(&kept.topic, Some(kept), overview.find_setting(&kept.topic).map(|found| found.1)));
+    format_table(
+        &["TOPIC", "MESSAGES", "SIZE", "PARTITIONS", "MAX COUNT", "MAX SIZE", "MAX AGE", "ACK TIMEOUT"],
+        topics.chain(empty.map(|(name, setting)| row(name, None, Some(setting)))),
+    )
 }
 
 fn list(overview: &TopicsOverview, output: OutputFormat) -> String {

@@ -51,7 +51,7 @@ enum ScheduleCommand {
     Add(Box<ScheduleAddArgs>),
     /// Create a schedule for each job of a crontab
     Import(Box<CrontabImportArgs>),
-    /// List the schedules' definitions; `flotilla schedule` alone adds their next time and last result
+    /// List the schedules with their next run and last result; text in a pipe has only their definitions
     #[command(after_long_help = "Example:\n  flotilla schedule list --output json")]
     List,
     /// Show a schedule's definition, next time and last result
@@ -150,7 +150,9 @@ async fn execute_subcommand(
             report::print_schedule(&schedules.fetch_schedule_status(&name).await?, output)
         }
         ScheduleCommand::Import(args) => args.import_crontab(client, output).await,
-        ScheduleCommand::List if output == OutputFormat::Text => report::print_definitions(&schedules).await,
+        ScheduleCommand::List if output == OutputFormat::Text && !output.is_text_on_terminal() => {
+            report::print_definitions(&schedules).await
+        }
         ScheduleCommand::List | ScheduleCommand::Overview => report::print_overview(&schedules, output).await,
         ScheduleCommand::Next { of: ScheduleNameArgs { name }, count } => {
             report::print_next_times(&schedules, &name, count, output).await

@@ -16,7 +16,7 @@ use serde_json::{Map, Value, json};
 use service_cli::arguments::{parent_folder, parse_duration};
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::signals::ShutdownSignalReceiver;
-use service_cli::terminal::print_note;
+use service_cli::terminal::{format_table, print_note, print_text};
 use service_cli::{Failure, NodesFlag, escape};
 use service_work_engine::{UploadedFile, WorkClient};
 use service_work_ui::{print_task_logs, report_skipped};
@@ -152,6 +152,13 @@ async fn execute(StreamArgs { nodes, timeout, output, command }: StreamArgs) -> 
                 .await
         }
         StreamSubcommand::Check { .. } => Ok(()),
+        StreamSubcommand::List if output.is_text_on_terminal() => {
+            let all = jobs.list().await?;
+            let rows = all
+                .iter()
+                .map(|job| vec![job.name.clone(), job.pace.clone(), job.state.clone(), format_progress(job)]);
+            print_text(&format_table(&["JOB", "MODE", "STATE", "PROGRESS"], rows))
+        }
         StreamSubcommand::List => {
             let text = |job: &StreamJobSummary| match output {
                 OutputFormat::Json => json!(job).to_string(),
@@ -302,9 +309,13 @@ async fn show_results(
 }
 
 /// Formats a job's status as one line.
-fn format_job_status(StreamJobSummary { name, state, why, pace, parts }: &StreamJobSummary) -> String {
+fn format_job_status(job: &StreamJobSummary) -> String {
+    format!("{}  {} {}  {}", job.name, job.pace, job.state, format_progress(job))
+}
+
+fn format_progress(StreamJobSummary { why, parts, .. }: &StreamJobSummary) -> String {
     let sum = |of: fn(&JobPartProgress) -> u64| parts.iter().map(of).sum::<u64>();
-    let mut line = format!("{name}  {pace} {state}  {} records", sum(|part| part.records));
+    let mut line = format!("{} records", sum(|part| part.records));
     for (count, word) in [
         (sum(|part| part.late), "late"),
         (sum(|part| part.unread), "unread"),

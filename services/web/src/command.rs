@@ -10,14 +10,14 @@ use crate::SPACE;
 use crate::error::{SiteError, into_command_failure};
 use crate::public_folders::FolderAuthorizer;
 use crate::publish::{SitePublisher, publish_as_client};
-use crate::reports::describe_deletion;
+use crate::reports::{SiteSummary, describe_deletion};
 use crate::sites::ANY;
 use clap::{Args, Subcommand};
 use client::Client;
 use serde::Serialize;
 use serde_json::json;
 use service_cli::output::OutputFormat;
-use service_cli::terminal::{print_data, print_text};
+use service_cli::terminal::{format_table, print_data, print_text};
 use service_cli::{CliCommand, CommandHelpGroup, Failure, ResourceFlags};
 use std::fmt::Display;
 use std::path::PathBuf;
@@ -132,6 +132,12 @@ async fn run(WebArgs { options, mut hosts, command }: WebArgs) -> Result<(), Fai
     match command.unwrap_or(WebCommand::List) {
         WebCommand::List => {
             let sites = SitePublisher::new(options.connect().await?).list_sites().await?;
+            if options.flags.output.is_text_on_terminal() {
+                return print_text(&format_table(
+                    &["HOST", "VERSION", "CONTENT"],
+                    sites.iter().map(SiteSummary::table_row),
+                ));
+            }
             sites.iter().try_for_each(|site| options.print(site, site))
         }
         WebCommand::Show { host } => {

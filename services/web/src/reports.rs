@@ -83,14 +83,25 @@ impl SiteVersion {
 
     /// Its folder, or its size.
     pub(crate) fn describe_content(&self) -> String {
-        let noun = if self.files == 1 { "file" } else { "files" };
-        self.folder.clone().unwrap_or_else(|| format!("{} {noun}, {}", self.files, format_bytes(self.bytes)))
+        self.folder.clone().unwrap_or_else(|| format_size(self.files, self.bytes))
     }
 
     /// In UTC; empty if it is unknown.
     pub(crate) fn published_time(&self) -> String {
         self.published_ms.map(format_time).unwrap_or_default()
     }
+}
+
+impl SiteSummary {
+    /// Its host, version and content.
+    pub(crate) fn table_row(&self) -> Vec<String> {
+        let content = self.folder.clone().unwrap_or_else(|| format_size(self.files, self.bytes));
+        vec![self.host.clone(), self.version.to_string(), content]
+    }
+}
+
+fn format_size(files: u64, bytes: u64) -> String {
+    format!("{files} {}, {}", if files == 1 { "file" } else { "files" }, format_bytes(bytes))
 }
 
 impl fmt::Display for SiteSummary {

@@ -111,6 +111,25 @@ async fn on_terminal(args: &[&str]) -> String {
     output(script.stdin(Stdio::null())).await.text().replace("\r\n", "\n")
 }
 
+/// Lists have a header on a terminal, and keep their released lines in a pipe.
+#[tokio::test(flavor = "multi_thread")]
+async fn lists_are_tables_on_a_terminal() {
+    let cluster = Cluster::start(one_node()).await;
+    let nodes = format!("--nodes={}", cluster.seeds().join(","));
+    cluster.cli().expect(0, "schedule create tidy --every 1h -- true").await;
+    for (resource, column) in [
+        ("schedule", "NEXT RUN"),
+        ("web", "HOST"),
+        ("worker", "SLOTS"),
+        ("work", "TASKS"),
+        ("stream", "MODE"),
+    ] {
+        let words: &[&str] = &[resource, "list", &nodes];
+        let (shown, piped) = (on_terminal(words).await, run(words).await.text());
+        assert!(shown.contains(column) && !piped.contains(column), "{resource}: {shown:?} {piped:?}");
+    }
+}
+
 /// No command lets a user's control characters reach a terminal. Listings and errors escape them in a pipe too, and data in a
 /// pipe keeps its bytes.
 #[tokio::test(flavor = "multi_thread")]

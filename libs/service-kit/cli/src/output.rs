@@ -24,6 +24,11 @@ pub enum OutputFormat {
 }
 
 impl OutputFormat {
+    /// Whether a person reads the output. A list whose released lines scripts parse is a table only then.
+    pub fn is_text_on_terminal(self) -> bool {
+        self == Self::Text && *STDOUT_IS_TERMINAL
+    }
+
     /// Writes one line of data to stdout: `text` or `json`.
     pub fn write_text_or_json(self, text: impl Display, json: impl Display) -> io::Result<()> {
         write_line(&if self == Self::Text { text.to_string() } else { json.to_string() })

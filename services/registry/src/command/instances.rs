@@ -97,6 +97,9 @@ pub(super) async fn run_registry_command(args: RegistryArgs) -> Result<(), Failu
     }
     let registry = RegistryConnection::new(flags.connect().await?);
     match action {
+        None if output.is_text_on_terminal() => {
+            list(&registry, &services, output, format_instance_table).await
+        }
         None => list(&registry, &services, output, format_plain_lines).await,
         Some(RegistryAction::List { services }) => {
             list(&registry, &services, output, format_instance_table).await

@@ -11,7 +11,9 @@ use serde::Serialize;
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::output::OutputFormat;
-use service_cli::terminal::{format_columns, format_columns_within, format_lines, print_note, print_text};
+use service_cli::terminal::{
+    format_columns, format_columns_within, format_lines, format_table, print_note, print_text,
+};
 use service_work_engine::{WaitReason, WorkClient};
 use service_work_ui::print_log_as;
 
@@ -40,7 +42,14 @@ pub(super) async fn print_overview(schedules: &SchedulerClient, output: OutputFo
     if output == OutputFormat::Json {
         return print_text(&json_lines(&all));
     }
-    let rows: Vec<_> = all.iter().map(overview_row).collect();
+    let has_header = output.is_text_on_terminal();
+    let mut rows: Vec<_> = all.iter().map(|status| overview_row(status, has_header)).collect();
+    if has_header {
+        rows.insert(
+            0,
+            ["SCHEDULE", "TRIGGER", "NEXT RUN", "LAST RESULT", "TARGET"].map(String::from).to_vec(),
+        );
+    }
     print_text(&format_columns_within(&rows, COLUMN_CHARS_MAX))?;
     print_warnings(&all);
     Ok(())
@@ -74,14 +83,19 @@ fn print_warnings(all: &[ScheduleStatus]) {
     all.iter().filter_map(warning).for_each(|warning| print_note(&warning));
 }
 
-fn overview_row(ScheduleStatus { known, active, last, .. }: &ScheduleStatus) -> Vec<String> {
+fn overview_row(
+    ScheduleStatus { known, active, last, .. }: &ScheduleStatus,
+    has_header: bool,
+) -> Vec<String> {
     let last = last.as_ref().map_or_else(|| "none".to_owned(), format_outcome);
     let now = match &active[..] {
         [] => String::new(),
         [run] => format!("  now: {}", run.status),
         [run, more @ ..] => format!("  now: {} (and {} more)", run.status, more.len()),
     };
-    let (next, results) = (format!("next: {}", format_next_time(known)), format!("last: {last}{now}"));
+    let (next_label, last_label) = if has_header { ("", "") } else { ("next: ", "last: ") };
+    let (next, results) =
+        (format!("{next_label}{}", format_next_time(known)), format!("{last_label}{last}{now}"));
     vec![
         known.name.clone(),
         format_trigger(&known.schedule.when),
@@ -133,10 +147,12 @@ pub(super) async fn print_history(
     if output == OutputFormat::Json {
         return print_text(&(json_lines(&active) + &json_lines(&ended)));
     }
-    let active = active.iter().map(|run| format!("{}  {}", run.id, run.status));
-    print_text(&format_lines(
-        active.chain(ended.iter().map(|run| format!("{}  {}", run.id, format_outcome(run)))),
-    ))
+    let active = active.iter().map(|run| vec![run.id.to_string(), run.status.to_string()]);
+    let rows = active.chain(ended.iter().map(|run| vec![run.id.to_string(), format_outcome(run)]));
+    if output.is_text_on_terminal() {
+        return print_text(&format_table(&["RUN", "STATUS"], rows));
+    }
+    print_text(&format_lines(rows.map(|row| row.join("  "))))
 }
 
 /// Prints a run's exact output, and on stderr its status unless it has succeeded.

@@ -5,6 +5,7 @@ use crate::summary;
 use serde_json::json;
 use service_cli::escape;
 use service_cli::output::OutputFormat;
+use service_cli::terminal::format_table;
 use service_host::Failure;
 use service_work_engine::{TaskInfo, TaskSpec, TaskState, WorkClient, WorkerStatus};
 use std::collections::BTreeMap;
@@ -72,6 +73,50 @@ pub(super) async fn delete_job(orders: &WorkClient, job: &str) -> Result<(), ser
         return Err(service_cli::Failure::Missing(job_not_found(job).to_string()));
     }
     Ok(orders.forget(job).await?)
+}
+
+/// The table of the jobs, workers or tasks that `words` list; `None` leaves the words to [`execute`].
+pub(super) async fn list_as_table(orders: &WorkClient, words: &[&str]) -> Result<Option<String>, Failure> {
+    match *words {
+        [] | ["--all"] => {
+            let (roster, mut rows) = (orders.fetch_worker_roster().await?, Vec::new());
+            let jobs = if words.is_empty() { orders.list_user_jobs().await? } else { orders.jobs().await? };
+            for job in jobs {
+                let tasks = orders.look(&job.name).await?;
+                rows.push(vec![job.name, summary::summarize_job(&tasks, &roster)]);
+            }
+            Ok(Some(format_table(&["JOB", "TASKS"], rows)))
+        }
+        ["show", name] | [name] => {
+            let roster = orders.fetch_worker_roster().await?;
+            let row = |task: &TaskInfo| {
+                vec![
+                    task.order.name.clone(),
+                    task.state.word().to_owned(),
+                    summary::summarize_task(task, &roster),
+                ]
+            };
+            Ok(match find_job_tasks(orders, name).await {
+                Ok(Some(tasks)) => Some(format_table(&["TASK", "STATE", "DETAILS"], tasks.iter().map(row))),
+                Ok(None) if name == "workers" => Some(format_worker_table(roster.workers())),
+                // A worker's name need not be a valid job name.
+                Ok(None) | Err(_) => None,
+            })
+        }
+        _ => Ok(None),
+    }
+}
+
+pub(super) fn format_worker_table(workers: &[WorkerStatus]) -> String {
+    let row = |worker: &WorkerStatus| {
+        vec![
+            worker.name.clone(),
+            worker.running.map_or_else(|| "-".to_owned(), |count| count.to_string()),
+            worker.slots.to_string(),
+            Vec::from_iter(worker.kinds.iter().map(String::as_str)).join(", "),
+        ]
+    };
+    format_table(&["WORKER", "RUNNING", "SLOTS", "KINDS"], workers.iter().map(row))
 }
 
 /// A worker's line in a list.

@@ -208,6 +208,11 @@ impl WorkArgs {
             ["list"] if !work.has_job("list").await? => &[],
             _ => words,
         };
+        if self.output.is_text_on_terminal()
+            && let Some(table) = tasks::list_as_table(&work, words).await.map_err(Failure::from_error)?
+        {
+            return print_data(&table);
+        }
         print_data(&tasks::execute(&work, words, self.output).await.map_err(Failure::from_error)?)
     }
 }

@@ -1,6 +1,6 @@
 //! `flotilla worker`: runs the cluster's tasks on this machine.
 
-use super::tasks::format_worker;
+use super::tasks::{format_worker, format_worker_table};
 use clap::{Args, Subcommand};
 use client::{Client, Code, Error};
 use service_cli::arguments::parse_duration;
@@ -96,6 +96,9 @@ impl WorkerArgs {
         let roster = WorkClient::new(&client).fetch_worker_roster().await?;
         let mut workers = roster.workers().iter();
         match command {
+            WorkerSubcommand::List { output } if output.is_text_on_terminal() => {
+                print_data(&format_worker_table(roster.workers()))
+            }
             WorkerSubcommand::List { output } => {
                 workers.try_for_each(|worker| print_data(&format_worker(worker, *output)))
             }
