@@ -95,10 +95,17 @@ fn apply_conventions(command: Command, parent: &InheritedHelp<'_>) -> Command {
         Some(_) => text.to_owned(),
         None => join_paragraphs(text, own.exit_codes),
     };
-    group_options(add_verb_aliases(command), &own)
+    group_options(add_verb_aliases(command).mut_args(add_output_short), &own)
         .after_help(with_exit_codes(&short))
         .after_long_help(with_exit_codes(&long))
         .mut_subcommands(|subcommand| apply_conventions(subcommand, &own))
+}
+
+/// Makes `-o` the short form of an `--output` that chooses a format.
+fn add_output_short(option: Arg) -> Arg {
+    let is_format =
+        option.get_long() == Some("output") && option.get_value_parser().possible_values().is_some();
+    if is_format { option.short('o') } else { option }
 }
 
 fn join_paragraphs(first: &str, second: &str) -> String {

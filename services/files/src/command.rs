@@ -51,7 +51,7 @@ pub fn commands() -> Vec<CliCommand> {
 
 /// Store, fetch and send files and folders.
 ///
-/// A file's path in the cluster is BUCKET/KEY. Slashes in a key form folders.
+/// A file's path in the cluster is BUCKET/KEY, or `s3://BUCKET/KEY`. Slashes in a key form folders.
 #[derive(Debug, Args)]
 #[command(after_help = EXIT_CODES)]
 struct FileArgs {

@@ -3,12 +3,11 @@
 use super::context::CommandContext;
 use serde_json::json;
 use service_cli::Failure;
-use service_objects::check_bucket_name;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct CreateArgs {
     /// 3 to 63 lowercase letters, digits, dots and hyphens
-    #[arg(value_parser = |name: &str| check_bucket_name(name).map(|()| name.to_owned()))]
+    #[arg(value_parser = super::remote_path::parse_bucket)]
     bucket: String,
 }
 

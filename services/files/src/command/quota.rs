@@ -5,12 +5,11 @@ use crate::usage::BucketQuota;
 use common::units::{format_bytes, parse_bytes};
 use serde_json::json;
 use service_cli::Failure;
-use service_objects::check_bucket_name;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct QuotaArgs {
     /// An existing bucket
-    #[arg(value_parser = |name: &str| check_bucket_name(name).map(|()| name.to_owned()))]
+    #[arg(value_parser = super::remote_path::parse_bucket)]
     bucket: String,
     /// A size such as 10GiB, or none
     #[arg(value_parser = parse_quota)]

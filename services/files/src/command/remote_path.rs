@@ -1,5 +1,7 @@
-//! `BUCKET/KEY` as a command-line argument.
+//! `BUCKET/KEY` as a command-line argument, with or without `s3://` or `files://`.
 
+use client::files::FileUrl;
+use service_objects::check_bucket_name;
 use std::fmt;
 use std::str::FromStr;
 
@@ -35,8 +37,9 @@ impl RemotePath {
 impl FromStr for RemotePath {
     type Err = String;
 
-    /// Catches local paths and URLs. The node has the last word on bucket names.
+    /// Catches local paths and other URLs. The node has the last word on bucket names.
     fn from_str(text: &str) -> Result<Self, String> {
+        let text = strip_scheme(text);
         let (bucket, key) = text.split_once('/').unwrap_or((text, ""));
         let is_alphanumeric = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
         let is_valid = (3..=63).contains(&bucket.len())
@@ -58,6 +61,16 @@ impl fmt::Display for RemotePath {
     }
 }
 
+/// Parses an argument that names a whole bucket.
+pub(super) fn parse_bucket(text: &str) -> Result<String, String> {
+    let name = strip_scheme(text).trim_end_matches('/');
+    check_bucket_name(name).map(|()| name.to_owned()).map_err(|error| error.to_string())
+}
+
+fn strip_scheme(text: &str) -> &str {
+    text.strip_prefix("s3://").or_else(|| text.strip_prefix(FileUrl::SCHEME)).unwrap_or(text)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -77,10 +90,19 @@ mod tests {
         }
     }
 
-    /// Local paths, URLs and the reserved segment `-` are not buckets.
+    /// The schemes of S3 tools and of jobs change nothing.
+    #[test]
+    fn schemes_are_optional() {
+        for scheme in ["", "s3://", "files://"] {
+            assert_eq!(format!("{scheme}docs/a").parse::<RemotePath>().unwrap().to_string(), "docs/a");
+            assert_eq!(parse_bucket(&format!("{scheme}docs/")).unwrap(), "docs");
+        }
+    }
+
+    /// Local paths, other URLs and the reserved segment `-` are not buckets.
     #[test]
     fn other_paths_are_refused() {
-        for text in ["", "/docs/a", "./a", ".../a", "-/uploads", "s3://docs/a", "Docs/a"] {
+        for text in ["", "/docs/a", "./a", ".../a", "-/uploads", "https://docs/a", "s3://", "Docs/a"] {
             assert!(text.parse::<RemotePath>().is_err(), "{text}");
         }
     }

@@ -8,13 +8,13 @@ use futures_util::future::ready;
 use futures_util::{Stream, StreamExt, TryStreamExt};
 use serde_json::json;
 use service_cli::Failure;
-use service_objects::{VersionId, check_bucket_name};
+use service_objects::VersionId;
 use std::pin::pin;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct VersioningArgs {
     /// The bucket's name
-    #[arg(value_parser = |name: &str| check_bucket_name(name).map(|()| name.to_owned()))]
+    #[arg(value_parser = super::remote_path::parse_bucket)]
     bucket: String,
     /// The status to set; without it, the status is shown
     status: Option<VersioningStatus>,
