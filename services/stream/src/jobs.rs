@@ -22,7 +22,7 @@ use serde_json::{Map, Value as Json, json};
 use service_host::{Caller, Failure, Right, ensure_service_space};
 use service_recipes::{missing_space_as_empty, scan_prefix, to_json};
 use service_work_engine::{
-    AttemptError, TaskInfo, TaskSpec, TaskState, UploadedFile, WorkClient, check_file_access, shebang_problem,
+    TaskInfo, TaskSpec, TaskState, TopicUrl, UploadedFile, WorkClient, check_file_access, shebang_problem,
 };
 use std::collections::BTreeMap;
 use std::path::{Component, Path};
@@ -250,9 +250,9 @@ impl StreamJobClient {
         pace: ProcessingMode,
         files: &[UploadedFile],
     ) -> Result<StartJobResponse, StreamJobError> {
+        let description = &self.resolve_source_topic(description).await?;
         let plan = StreamJobPlan::compile(description).map_err(StreamJobError::Wrong)?;
         let name = &description.name;
-        self.check_source(&plan).await?;
         self.check_cluster_files(&plan).await?;
         self.check_log_topics(&plan).await?;
         if pace == ProcessingMode::Batch {
@@ -333,16 +333,35 @@ impl StreamJobClient {
         url.describe_for(&self.root, &self.submitter, Right::Write).await.map(drop)
     }
 
-    async fn check_source(&self, plan: &StreamJobPlan) -> Result<(), StreamJobError> {
-        let SourcePlan::Topic(topic) = &plan.source else { return Ok(()) };
-        match is_durable_topic(&self.root, topic).await {
-            Ok(true) => Ok(()),
-            Ok(false) => Err(invalid_request(format!(
-                "source.topic: {topic} is not kept, so its messages are not stored; PUT /v1/pubsub/settings/{topic} makes it durable"
-            ))),
-            Err(AttemptError::Again(last) | AttemptError::Never(last)) => {
-                Err(StreamJobError::Failed(Error::Unavailable { attempts: 1, last }))
-            }
+    /// Rewrites a source topic without a pub/sub setting as `topic://NAME`. A job keeps the choice of its first start, because
+    /// the two readers store different positions.
+    async fn resolve_source_topic(
+        &self,
+        given: &StreamJobDescription,
+    ) -> Result<StreamJobDescription, StreamJobError> {
+        let SourcePlan::Topic(topic) = StreamJobPlan::compile(given).map_err(StreamJobError::Wrong)?.source
+        else {
+            return Ok(given.clone());
+        };
+        let url = format!("{}{topic}", TopicUrl::SCHEME);
+        let mut on_log = given.clone();
+        on_log.source.topic = Some(url.clone());
+        match self.get_job_record(&given.name).await {
+            Ok(known) if known.description == on_log => return Ok(on_log),
+            Ok(_) | Err(StreamJobError::Unknown(_)) => {}
+            Err(error) => return Err(error),
+        }
+        if is_durable_topic(&self.root, &topic).await? {
+            return Ok(given.clone());
+        }
+        let missing = invalid_request(format!(
+            "source.topic: there is no stored topic {topic}; `flotilla topic create {topic}` creates it"
+        ));
+        let Ok(Some(url)) = TopicUrl::parse(&url) else { return Err(missing) };
+        match url.describe_for(&self.root, &self.submitter, Right::Read).await {
+            Ok(_) => Ok(on_log),
+            Err(Error::Rejected { code: Code::BadRequest, .. }) => Err(missing),
+            Err(error) => Err(error.into()),
         }
     }
 

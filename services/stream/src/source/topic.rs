@@ -43,9 +43,17 @@ async fn list_topics(client: &Client) -> Result<TopicListResponse, AttemptError>
     serde_json::from_slice(&answer).map_err(|error| AttemptError::Again(error.to_string()))
 }
 
-/// Whether a topic is durable; other topics do not store their messages.
-pub(crate) async fn is_durable_topic(client: &Client, name: &str) -> Result<bool, AttemptError> {
-    Ok(list_topics(client).await?.settings.keys().any(|pattern| topic_pattern_matches(pattern, name)))
+/// Whether a pub/sub setting makes a topic durable; false also if pub/sub is off, or closed to this token.
+pub(crate) async fn is_durable_topic(client: &Client, name: &str) -> Result<bool, client::Error> {
+    let answer = match client.get_from_any_node("/v1/pubsub").await {
+        Err(client::Error::Rejected { code: client::Code::NotFound | client::Code::Forbidden, .. }) => {
+            return Ok(false);
+        }
+        answer => answer?,
+    };
+    let topics: TopicListResponse = serde_json::from_slice(&answer)
+        .map_err(|error| client::Error::Unavailable { attempts: 1, last: error.to_string() })?;
+    Ok(topics.settings.keys().any(|pattern| topic_pattern_matches(pattern, name)))
 }
 
 /// Whether a pattern such as `orders.*` or `orders.>` matches a topic.

@@ -127,10 +127,10 @@ impl TopicJobs {
         assert_eq!(written.await, expected);
     }
 
-    /// A batch reads all `count` sales, and a stream fails when its source is deleted.
+    /// A batch reads all `count` sales by the topic's plain name, and a stream fails when its source is deleted.
     pub(super) async fn check_batch_and_deletion(&self, fixture: &Fixture, count: u64) {
         self.create("sums", 1).await;
-        let batch = json!({"name": "sum", "source": {"topic": "topic://sales"}, "aggregate": {"n": "count"},
+        let batch = json!({"name": "sum", "source": {"topic": "sales"}, "aggregate": {"n": "count"},
             "sink": {"topic": "topic://sums"}});
         fixture
             .run(&format!("echo '{batch}' >sum.json; flotilla stream run sum.json --batch --strict"))
