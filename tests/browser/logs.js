@@ -42,6 +42,19 @@ test("lines are searched, paged and followed, and stay text", BOUNDED, async (t)
   assert(await live.page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), "the page fits a phone");
   await audit(live.page, "logs");
 
+  const stack = 'Traceback:\n\tFile "<img src=x onerror=alert(1)>", line 1\nValueError';
+  const attributes = Object.entries({ "exception.stacktrace": stack, customer: "Ann Lee" }).map(([key, stringValue]) => ({ key, value: { stringValue } }));
+  await cluster.api("POST", "/v1/logs", { resourceLogs: [{ scopeLogs: [{ logRecords: [{ body: { stringValue: "refund failed" }, attributes }] }] }] });
+  await live.page.locator(".message", { hasText: "refund failed" }).click();
+  assert.equal(await live.page.locator(".logs-fields pre").textContent(), stack);
+  await audit(live.page, "logs-fields");
+  const customer = live.page.locator(".logs-fields > div", { hasText: "Ann Lee" });
+  await page.goto(await customer.getByRole("link", { name: "Exclude" }).evaluate((link) => link.href));
+  assert.deepEqual(await page.locator(".message").allTextContents(), [markup, "refund one"]);
+  await customer.getByRole("link", { name: "Filter" }).click();
+  await live.page.waitForURL(/customer.*live=true/);
+  assert.deepEqual(await live.page.locator(".message").allTextContents(), ["refund failed"]);
+
   await live.page.getByRole("main").getByRole("link", { name: "Node log" }).click();
   await live.page.getByLabel("Text", { exact: true }).fill(markup);
   await live.page.getByRole("button", { name: "Filter" }).click();

@@ -33,6 +33,19 @@ test("navigation, search and Connect", BOUNDED, async (t) => {
     await audit(page, "connect");
   });
 
+  await t.test("Connect starts with an application's settings, and the protocols have their names", async () => {
+    const profiles = await mkdtemp(join(tmpdir(), "flotilla-browser-"));
+    t.after(() => rm(profiles, { recursive: true }));
+    const printed = await cluster.sh(`export XDG_CONFIG_HOME=${profiles}; flotilla app create shop && flotilla app env shop`);
+    const shown = await page.locator("#application pre", { hasText: "REDIS_URL=redis://default:TOKEN@" }).innerText();
+    const addresses = (text) => text.match(/^(AWS_ENDPOINT_URL|KAFKA_BOOTSTRAP_SERVERS|OTEL_EXPORTER_OTLP_ENDPOINT)=.*/gm);
+    assert.equal(addresses(shown).length, 3);
+    assert.deepEqual(addresses(shown), addresses(printed));
+    assert.deepEqual((await page.locator(".endpoints h2").allTextContents()).slice(0, 4), ["Redis", "S3", "Kafka", "OpenTelemetry"]);
+    for (const name of ["S3", "Kafka", "etcd", "ZooKeeper"]) await sidebar.getByRole("link", { name }).waitFor();
+    await audit(page, "connect-application");
+  });
+
   await t.test("six groups lead to pages that load, and old addresses redirect", async () => {
     assert.deepEqual(await sidebar.locator("p").allTextContents(), ["Cluster", "Data", "Messaging", "Traffic", "Jobs", "Observability"]);
     for (const url of await sidebar.getByRole("link").evaluateAll((links) => links.map((link) => link.href))) {
@@ -129,6 +142,46 @@ test("Nodes and Access, with tokens", BOUNDED, async (t) => {
     await page.getByRole("link", { name: "Audit log" }).click();
     await page.getByRole("row", { name: "DELETE /v1/tokens/app" }).filter({ hasText: "first" }).first().waitFor();
     await audit(page, "access-audit");
+  });
+
+  await t.test("rights are edited without a new secret, and an S3 key is issued", async () => {
+    await page.goto(`${cluster.url(1)}/access`);
+    const listed = async (name) => (await cluster.api("GET", "/v1/tokens")).tokens.find((token) => token.name === name);
+    const { result: token } = await act(page, "Create token", { Name: "job", Keys: "default/a", redis: true });
+    const widened = await act(row("job"), "Edit", { logs: true });
+    assert.equal(widened.command, "flotilla token edit job --role read --keys default/a --service logs --service redis");
+    assert.deepEqual((await listed("job")).services, ["logs", "redis"]);
+    const scoped = await act(row("job"), "Edit", { Role: "", Scopes: "keys:read:default/b*\nlogs:send" });
+    await eventually(async () => assert.deepEqual([await statusFor(token, "a1"), await statusFor(token, "b1")], [403, 404]));
+    await row("job").getByRole("cell", { name: "scoped", exact: true }).waitFor();
+    assert.equal((await act(row("job"), "Edit")).command, scoped.command);
+    await cluster.sh(`${scoped.command} && ${widened.command}`);
+
+    const key = await act(page, "Create S3 key", { Name: "uploads", Role: "write", Buckets: "photos, videos" });
+    assert.match(key.result, /^AWS_ACCESS_KEY_ID=\S+\nAWS_SECRET_ACCESS_KEY=\S+$/);
+    const { keys, services } = await listed("uploads");
+    assert.deepEqual([keys, services], [["files/photos/", "files/videos/"], ["s3"]]);
+    assert.match((await act(row("uploads"), "Rotate", { "Also issue an S3 key": true })).result, /^FLOTILLA_TOKEN=fl_.*\nAWS_/);
+    await cluster.sh(`flotilla token revoke uploads && ${key.command}`);
+    await openAction(page, "Create token");
+    await audit(page, "access-create");
+  });
+
+  await t.test("a token without the cluster's information sees endpoints, but no applications", async () => {
+    const { token } = await cluster.api("POST", "/v1/tokens", { name: "viewer", role: "read", keys: ["*"], services: ["console"] });
+    const { page: viewer } = await signIn("/connect", token);
+    await viewer.getByText(/applications cannot be shown.*viewer/).waitFor();
+    await viewer.getByRole("region", { name: "HTTP API" }).waitFor();
+    await viewer.close();
+  });
+
+  await t.test("each node has a page", async () => {
+    await page.goto(`${cluster.url(1)}/nodes`);
+    await row(2).getByRole("link", { name: "n2" }).click();
+    await page.getByRole("region", { name: "Replicas" }).locator(".badge").first().waitFor();
+    await audit(page, "node");
+    assert.equal((await page.goto(`${cluster.url(1)}/nodes?node=${MARKUP}`)).status(), 404);
+    await page.getByText(`no node ${MARKUP}`).waitFor();
   });
 
   await t.test("the sign-in form says why a token cannot open the console", async () => {

@@ -6,7 +6,7 @@ import { once } from "node:events";
 import { connect } from "node:net";
 import { test } from "node:test";
 import { dev } from "./cluster.js";
-import { BOUNDED, audit, eventually, open } from "./page.js";
+import { BOUNDED, act, audit, eventually, open } from "./page.js";
 
 const MARKUP = "<img src=x onerror=alert(1)>";
 
@@ -23,7 +23,7 @@ async function createZnode(/** @type {number} */ port, /** @type {string} */ pat
 }
 
 test("trees", BOUNDED, async (t) => {
-  const { url, port } = await dev(t, ["--only", "etcd,zookeeper,console"]);
+  const { url, port, api, sh } = await dev(t, ["--only", "etcd,zookeeper,console"]);
   const { page, faults } = await open(`${url(1)}/trees`);
   const follow = (/** @type {string} */ name) => page.locator("tbody").getByRole("link", { name, exact: true }).click();
   const column = (/** @type {number} */ number) => page.locator(`tbody td:nth-child(${number})`).allTextContents();
@@ -38,6 +38,7 @@ test("trees", BOUNDED, async (t) => {
     await put(MARKUP);
     await follow("etcd");
     await eventually(async () => assert.deepEqual(await column(1), [MARKUP]));
+    assert.deepEqual(await column(2), [MARKUP]);
     await audit(page, "trees-keys");
     await page.getByLabel("Revision").fill("2");
     await page.keyboard.press("Enter");
@@ -64,6 +65,18 @@ test("trees", BOUNDED, async (t) => {
     await page.getByLabel("Path").fill("/zookeeper");
     await page.keyboard.press("Enter");
     await eventually(async () => assert.deepEqual(await column(1), ["config", "quota"]));
+  });
+
+  await t.test("a tree gets another retention, and is deleted", async () => {
+    await api("PUT", "/v1/trees/spare", {});
+    await page.goto(`${url(1)}/trees`);
+    const row = page.locator('tr[data-name="spare"]');
+    const { command } = await act(row, "Set retention", { "Keep history for": "0" });
+    await row.getByText("forever", { exact: true }).waitFor();
+    assert.match(await sh(command), /forever/);
+    await audit(page, "trees");
+    await act(row, "Delete");
+    await row.waitFor({ state: "detached" });
   });
 
   assert.deepEqual(faults, []);

@@ -3,7 +3,7 @@
 import { describeFailure, nodeUrl, parseBody, parsePage } from "./api.js";
 import { isShown, openDialog, showCommand } from "./dialog.js";
 import { showDiff } from "./diff.js";
-import { atPointer, buildCommand, buildRequest, fillUrl, readFields } from "./fields.js";
+import { atPointer, buildCommand, buildRequest, fillUrl, readFields, toggleConditionalFields } from "./fields.js";
 import { patch } from "./patch.js";
 import { hasLiveRegions, refresh } from "./refresh.js";
 
@@ -19,6 +19,7 @@ document.addEventListener("click", ({ target }) => {
   const request = JSON.parse(form.dataset.request);
   let preview;
   const update = () => {
+    toggleConditionalFields(form);
     showCommand(form, buildCommand(request, readFields(form)));
     for (const box of form.querySelectorAll("textarea + .diff")) {
       showDiff(box, box.previousElementSibling.defaultValue, box.previousElementSibling.value);
@@ -60,7 +61,7 @@ async function send(form) {
   }
   const body = parseBody(await response.text().catch(lost));
   if (request.result !== null) {
-    showResult(form, atPointer(body, request.result), request.warnings && atPointer(body, request.warnings));
+    showResult(form, resultOf(request, body), request.warnings && atPointer(body, request.warnings));
     return true;
   }
   // Leaving the page would discard whatever the user began after closing the dialog.
@@ -73,6 +74,11 @@ async function send(form) {
 
 // The node's own failures are JSON, and say whether they may have taken effect.
 const isProxyFailure = ({ status, headers }) => [502, 504].includes(status) && !headers.get("content-type")?.includes("json");
+
+function resultOf({ result, variables }, body) {
+  const hasVariables = variables.length > 0 && variables.every(([, pointer]) => atPointer(body, pointer));
+  return hasVariables ? variables.map(([name, pointer]) => `${name}=${atPointer(body, pointer)}`).join("\n") : atPointer(body, result);
+}
 
 function showResult(form, value, warnings) {
   const text = typeof value === "string" ? value : JSON.stringify(value ?? null, null, 2);

@@ -5,7 +5,7 @@ import { shellQuote } from "./api.js";
 const DURATION_UNITS = { ms: 1, s: 1e3, m: 60e3, h: 3600e3, d: 86_400e3 };
 const SIZE_UNITS = ["b", "kib", "mib", "gib", "tib"];
 
-const SEPARATORS = { list: ",", pairs: "\n" };
+const SEPARATORS = { list: ",", lines: "\n", pairs: "\n" };
 
 const split = (text, conversion) => text.split(SEPARATORS[conversion]).map((item) => item.trim()).filter(Boolean);
 
@@ -13,6 +13,7 @@ const split = (text, conversion) => text.split(SEPARATORS[conversion]).map((item
 const CONVERSIONS = {
   json: JSON.parse,
   list: (text) => split(text, "list"),
+  lines: (text) => split(text, "lines"),
   pairs(text) {
     const pairs = split(text, "pairs").map((line) => line.match(/^([^=]+)=(.*)$/)?.slice(1));
     if (pairs.includes(undefined)) throw new Error("expected NAME=VALUE on each line");
@@ -39,12 +40,25 @@ function integer(number, expected) {
   return number;
 }
 
-// The fields that are not empty.
+export function toggleConditionalFields(form) {
+  for (const field of form.querySelectorAll("[data-condition]")) {
+    const { condition } = field.dataset;
+    field.hidden = (textOf(form.elements[condition.replace("!", "")]) === "") !== condition.startsWith("!");
+  }
+}
+
+function textOf(control) {
+  if (control.type === "fieldset") return [...control.elements].map(textOf).filter(Boolean).join(",");
+  return control.type === "checkbox" && !control.checked ? "" : control.value;
+}
+
+// The fields that are shown and not empty.
 export function readFields(form) {
-  const fields = [...form.querySelectorAll(".field")].map((field) => {
+  const fields = [...form.querySelectorAll(".field:not([hidden])")].map((field) => {
     const control = field.querySelector("[name]");
     const isSwitch = control.type === "checkbox";
-    const text = isSwitch && !control.checked ? "" : control.value;
+    const { pattern } = field.dataset;
+    const text = pattern ? split(textOf(control), "list").map((item) => pattern.split("{}").join(item)).join(",") : textOf(control);
     const label = field.querySelector("label").textContent;
     return { ...field.dataset, name: control.name, label, isSwitch, text: field.dataset.conversion ? text.trim() : text };
   });

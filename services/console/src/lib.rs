@@ -92,7 +92,9 @@ impl Service for Console {
     }
 
     fn parts(&self, host: &Host) -> Parts {
-        pages::keys::register_service_spaces(host, &self.all_services.map_or_else(Vec::new, |list| list()));
+        let services = self.all_services.map_or_else(Vec::new, |list| list());
+        pages::keys::register_service_spaces(host, &services);
+        pages::access::register_service_choices(host, &services);
         let desk = ConsoleContext::new(host, self.line.clone());
         let parts = Parts::new()
             .routes(routes::api_routes(&desk).serve_while_cut_off())

@@ -19,25 +19,29 @@ const OWN_PAGES: [(NavGroup, &str, &str); 7] = [
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Navigation(Vec<NavEntry>);
 
-/// A line of the sidebar.
+/// A page with its tabs.
 #[derive(Clone, Debug)]
 struct NavEntry {
     group: NavGroup,
     /// The paths and titles of the page and its further tabs; not empty.
     tabs: Vec<(String, &'static str)>,
+    /// Those of the tabs that the sidebar lists, beginning with the first.
+    links: Vec<(String, &'static str)>,
 }
 
 impl Navigation {
     pub(crate) fn new(pages: &[ServiceConsolePage]) -> Self {
-        let own =
-            OWN_PAGES.map(|(group, path, title)| NavEntry { group, tabs: vec![(path.to_owned(), title)] });
+        let own = OWN_PAGES.map(|(group, path, title)| NavEntry::new(group, (path.to_owned(), title)));
         let (mut entries, mut pages) = (Vec::from(own), Vec::from_iter(pages));
         pages.sort_indirect_by_key(|page| page.parent().is_some());
         for page in pages {
             let tab = (page_path(page), page.title());
             match entries.iter_mut().find(|entry| entry.contains(&tab.0)) {
-                Some(parent) => parent.tabs.push(tab),
-                None => entries.push(NavEntry { group: page.group(), tabs: vec![tab] }),
+                Some(parent) => {
+                    parent.links.extend(page.has_menu_link().then(|| tab.clone()));
+                    parent.tabs.push(tab);
+                }
+                None => entries.push(NavEntry::new(page.group(), tab)),
             }
         }
         entries.sort_indirect_by_key(|entry| entry.group);
@@ -59,8 +63,10 @@ impl Navigation {
                         p { (heading) }
                         ul {
                             @for entry in entries {
-                                @let (path, title) = &entry.tabs[0];
-                                li { a href=(path) aria-current=[entry.contains(current).then_some("page")] { (title) } }
+                                @let selected = entry.links.iter().rposition(|(path, _)| path_below(path, current).is_some());
+                                @for (index, (path, title)) in entry.links.iter().enumerate() {
+                                    li { a href=(path) aria-current=[(selected == Some(index)).then_some("page")] { (title) } }
+                                }
                             }
                         }
                     }
@@ -85,6 +91,10 @@ impl Navigation {
 }
 
 impl NavEntry {
+    fn new(group: NavGroup, page: (String, &'static str)) -> Self {
+        Self { group, links: vec![page.clone()], tabs: vec![page] }
+    }
+
     fn contains(&self, path: &str) -> bool {
         path_below(&self.tabs[0].0, path).is_some()
     }

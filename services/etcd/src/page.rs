@@ -33,7 +33,7 @@ pub(crate) fn routes(metrics: &WatchMetrics) -> Routes {
 }
 
 pub(crate) fn console_page() -> ConsolePage {
-    ConsolePage::new("etcd", |host, _| render_page(host)).tab_of("trees")
+    ConsolePage::new("etcd", |host, _| render_page(host)).tab_of("trees").with_menu_link()
 }
 
 async fn get_activity(State(host): State<Host>, metrics: Extension<WatchMetrics>) -> Json<EtcdNodeActivity> {

@@ -20,7 +20,7 @@ type Script = ([(HeaderName, &'static str); 1], String);
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 
 pub(crate) fn console_page() -> ConsolePage {
-    ConsolePage::new("Files", render).in_group(NavGroup::Data).with_search(search::search_all_buckets)
+    ConsolePage::new("Files and S3", render).in_group(NavGroup::Data).with_search(search::search_all_buckets)
 }
 
 pub(crate) async fn upload_script() -> Script {

@@ -63,6 +63,10 @@ async function poll(signal) {
 }
 
 if (button) {
+  // So that a field's filter stays live too.
+  lines.addEventListener("click", ({ target }) => {
+    if (target.matches(".logs-fields a")) target.search = target.search.replace("&live=true", "") + (following ? "&live=true" : "");
+  });
   button.addEventListener("click", () => setLive(following === null));
   if (new URL(location.href).searchParams.get("live") === "true") setLive(true);
 }

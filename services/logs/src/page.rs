@@ -1,6 +1,7 @@
 //! The console's Logs page. Its URL holds the whole view: the fields of a [`LineFilter`], `before` or `after` for paging,
 //! `around` for a line's context, and `live`. Only the live tail needs the script.
 
+mod fields;
 mod form;
 mod highlight;
 mod histogram;

@@ -25,7 +25,7 @@ use service_host::{
 };
 
 pub(crate) fn page() -> ConsolePage {
-    ConsolePage::new("Topics", render)
+    ConsolePage::new("Topics and Kafka", render)
         .in_group(NavGroup::Messaging)
         .with_search(search)
         .with_problems(find_problems)

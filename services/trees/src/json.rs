@@ -13,16 +13,16 @@ use service_cli::terminal::{format_bytes, format_duration_ms};
 pub(crate) struct TreeSummary {
     pub(crate) name: String,
     /// `serving`; `clearing` and `loading` during an import or a restore; or `deleting`.
-    phase: String,
-    revision: u64,
+    pub(crate) phase: String,
+    pub(crate) revision: u64,
     /// The oldest revision that can be read; 0 if all can.
-    compacted: u64,
-    keys: u64,
-    leases: u64,
+    pub(crate) compacted: u64,
+    pub(crate) keys: u64,
+    pub(crate) leases: u64,
     /// Its size with the history.
-    bytes: u64,
+    pub(crate) bytes: u64,
     /// The age at which history is compacted; 0 for never.
-    retention_ms: u64,
+    pub(crate) retention_ms: u64,
 }
 
 /// One version of a key.
@@ -67,13 +67,14 @@ impl TreeSummary {
         Ok(client.tree_states().await?.iter().map(|(tree, state)| Self::new(tree.name(), *state)).collect())
     }
 
+    pub(crate) fn format_retention(&self) -> String {
+        if self.retention_ms == 0 { "forever".into() } else { format_duration_ms(self.retention_ms) }
+    }
+
     pub(crate) fn to_row(&self) -> Vec<String> {
         let mut row = vec![self.name.clone(), self.phase.clone()];
         row.extend([self.revision, self.compacted, self.keys, self.leases].map(|number| number.to_string()));
-        row.extend([
-            format_bytes(self.bytes),
-            if self.retention_ms == 0 { "forever".into() } else { format_duration_ms(self.retention_ms) },
-        ]);
+        row.extend([format_bytes(self.bytes), self.format_retention()]);
         row
     }
 }

@@ -1,5 +1,7 @@
 //! The console's pages: the trees, a tree's keys at any revision, and a key's versions.
 
+mod summary;
+
 use crate::json::{TreeSummary, format_lease};
 use crate::listing::{ListPosition, list_keys};
 use base64::Engine;
@@ -8,13 +10,9 @@ use client::tree::{Tree, TreeEntry, TreeError, TreeRefusal};
 use maud::html;
 use service_cli::escape::escape_line;
 use service_cli::terminal::format_bytes;
-use service_host::html::{
-    Tone, badge, breadcrumbs, copyable, empty_state, live_region, render_table, url_encode,
-};
-use service_host::{ConsolePageRequest, Failure, Host, Markup, PageNotFound};
-
-/// Precedes a tree's name, which may equal that of a tab.
-const TREE_PATH: &str = "tree/";
+use service_host::html::{Tone, badge, breadcrumbs, render_table, url_encode};
+use service_host::{Caller, ConsolePageRequest, Failure, Host, Markup, PageNotFound};
+use summary::{TREE_PATH, render_summary, render_trees, tree_url};
 
 const KEYS_PER_PAGE: usize = 100;
 const VERSIONS_PER_PAGE: usize = 20;
@@ -24,7 +22,7 @@ const PREVIEW_BYTES: usize = 300;
 
 pub(crate) async fn render(host: Host, request: ConsolePageRequest) -> Result<Markup, Failure> {
     if request.path.is_empty() {
-        return Ok(live_region("trees", render_trees(&TreeSummary::list(host.client()).await?)));
+        return Ok(render_trees(TreeSummary::list(host.client()).await?, &request));
     }
     let name =
         request.path.strip_prefix(TREE_PATH).ok_or_else(|| PageNotFound::new("there is no such page"))?;
@@ -38,7 +36,7 @@ pub(crate) async fn render(host: Host, request: ConsolePageRequest) -> Result<Ma
         }
         None => {
             let from = ListPosition::new(revision, parameter("cursor")).ok_or_else(|| malformed("cursor"))?;
-            render_keys(&tree, parameter("prefix").unwrap_or_default(), from).await
+            render_keys(&tree, parameter("prefix").unwrap_or_default(), from, &request.caller).await
         }
     };
     match page {
@@ -49,45 +47,32 @@ pub(crate) async fn render(host: Host, request: ConsolePageRequest) -> Result<Ma
     }
 }
 
-fn render_trees(trees: &[TreeSummary]) -> Markup {
-    if trees.is_empty() {
-        return empty_state(
-            "A tree keeps keys with their history. The etcd endpoint's first client creates one, and so does this:",
-            copyable("flotilla tree set etcd --retention 1h"),
-        );
-    }
-    render_table(
-        "Trees",
-        &TreeSummary::COLUMNS,
-        html! {
-            @for tree in trees {
-                tr data-name=(tree.name) {
-                    td { a href=(tree_url(&tree.name)) { (tree.name) } }
-                    @for cell in &tree.to_row()[1..] { td { (cell) } }
-                }
-            }
-        },
-    )
-}
-
-async fn render_keys(tree: &Tree, prefix: &str, from: ListPosition) -> Result<Markup, TreeError> {
+async fn render_keys(
+    tree: &Tree,
+    prefix: &str,
+    from: ListPosition,
+    caller: &Caller,
+) -> Result<Markup, TreeError> {
     let (path, chosen) = (tree_url(tree.name()), from.revision);
-    let page = list_keys(tree, prefix.as_bytes(), from, KEYS_PER_PAGE, false).await?;
+    let page = list_keys(tree, prefix.as_bytes(), from, KEYS_PER_PAGE, true).await?;
+    let summary = TreeSummary::new(tree.name(), tree.state().await?);
     Ok(html! {
         (breadcrumbs(&[("Trees", "/trees")], tree.name()))
+        (render_summary(&summary, caller))
         form.toolbar method="get" action=(path) {
             input type="search" name="prefix" value=(prefix) placeholder="Prefix" aria-label="Prefix";
             input type="number" name="revision" min="1" value=[chosen] placeholder="Revision" aria-label="Revision";
             button { "Show" }
         }
-        (render_table("Keys", &["key", "size", "revision", "version", "lease"], html! {
+        (render_table("Keys", &["key", "value", "size", "revision", "version", "lease"], html! {
             @for entry in &page.entries {
                 tr {
                     td { a href=(history_url(tree, &entry.key)) { (escape_line(&entry.key)) } }
-                    (render_counters(entry))
+                    (render_version(entry))
                 }
             }
         }))
+        @if page.entries.is_empty() { p.empty { @if prefix.is_empty() { "The tree has no keys." } @else { "No key has this prefix." } } }
         p.small.soft.below {
             "Keys at revision " (page.revision) ". "
             @if let Some(cursor) = page.cursor { a href={ (path) "?prefix=" (url_encode(prefix)) "&cursor=" (cursor) } { "Next page" } }
@@ -102,12 +87,7 @@ async fn render_history(tree: &Tree, key: &[u8], newest: Option<u64>) -> Result<
         (render_table("Versions", &["value", "size", "revision", "version", "lease"], html! {
             @for entry in versions.iter().take(VERSIONS_PER_PAGE) {
                 tr {
-                    td {
-                        @if entry.is_deletion() { (badge(Tone::Warning, "deleted")) }
-                        @else { code { (escape_line(&entry.value[..entry.value.len().min(PREVIEW_BYTES)])) } }
-                        @if entry.value.len() > PREVIEW_BYTES { "…" }
-                    }
-                    (render_counters(entry))
+                    (render_version(entry))
                 }
             }
         }))
@@ -117,8 +97,13 @@ async fn render_history(tree: &Tree, key: &[u8], newest: Option<u64>) -> Result<
     })
 }
 
-fn render_counters(entry: &TreeEntry) -> Markup {
+fn render_version(entry: &TreeEntry) -> Markup {
     html! {
+        td.keys {
+            @if entry.is_deletion() { (badge(Tone::Warning, "deleted")) }
+            @else { code { (escape_line(&entry.value[..entry.value.len().min(PREVIEW_BYTES)])) } }
+            @if entry.value.len() > PREVIEW_BYTES { "…" }
+        }
         td.number { (format_bytes(entry.value_bytes as u64)) }
         td.number { (entry.counters.modified) }
         td.number { (entry.counters.version) }
@@ -128,8 +113,4 @@ fn render_counters(entry: &TreeEntry) -> Markup {
 
 fn history_url(tree: &Tree, key: &[u8]) -> String {
     format!("{}?key={}", tree_url(tree.name()), URL_SAFE_NO_PAD.encode(key))
-}
-
-fn tree_url(name: &str) -> String {
-    format!("/trees/{TREE_PATH}{name}")
 }

@@ -17,7 +17,7 @@ use trees::znodes::{AclEntry, ZnodeKind};
 const PREVIEW_BYTES: usize = 4 << 10;
 
 pub(crate) fn console_page() -> ConsolePage {
-    ConsolePage::new("ZooKeeper", render).tab_of("trees").count_scans("zookeeper responses")
+    ConsolePage::new("ZooKeeper", render).tab_of("trees").with_menu_link().count_scans("zookeeper responses")
 }
 
 async fn render(host: Host, request: ConsolePageRequest) -> Result<Markup, Failure> {

@@ -110,6 +110,7 @@ pub struct ConsolePage {
     pub(crate) name: Option<&'static str>,
     group: NavGroup,
     parent: Option<&'static str>,
+    has_menu_link: bool,
     render: Callback<ConsolePageRequest, Markup>,
     search: Option<Callback<SearchRequest, SearchResults>>,
     problems: Option<Callback<Caller, Vec<HealthProblem>>>,

@@ -1,8 +1,10 @@
 //! The Access page: tokens and the audit log. It reads them from the API with the caller's own token, never with the node's.
 
+mod actions;
+
 use crate::context::ConsoleContext;
 use crate::page_response::page_request;
-use access::{NODE_PREFIX, TokenMode, token_from_headers};
+use access::{Grant, KeyScope, NODE_PREFIX, Role, TokenMode, token_from_headers};
 use axum::Extension;
 use axum::http::{HeaderMap, Method, Uri};
 use axum::response::Response;
@@ -10,10 +12,11 @@ use common::sort::SortIndirect;
 use maud::{Markup, html};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use service_host::html::{ActionForm, FormField, Listing, Tone};
-use service_host::html::{badge, empty_state, format_time, live_region, render_table, url_encode};
-use service_host::{Caller, ConsolePageRequest, Failure, Host, PermissionTarget, Right, SIGN_IN};
+use service_host::html::{Listing, Tone};
+use service_host::html::{badge, empty_state, format_time, live_region, render_table};
+use service_host::{Caller, ConsolePageRequest, Failure, Host, PermissionTarget, Right, SIGN_IN, Service};
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 const AUDIT_ENTRIES_MAX: usize = 1000;
@@ -21,14 +24,9 @@ const API_TIMEOUT: Duration = Duration::from_secs(15);
 /// A token that expires within this time is shown as expiring.
 const EXPIRY_WARNING_MS: u64 = 7 * 86_400_000;
 
-const ROLES: [(&str, &str); 6] = [
-    ("read", "read"),
-    ("write", "write"),
-    ("admin", "admin"),
-    ("backup", "backup: take backups, change nothing"),
-    ("send", "send: add logs, metrics and records, read nothing"),
-    ("append", "append: read and add, never delete or overwrite"),
-];
+/// The services to which a token can be limited.
+#[derive(Default)]
+struct ServiceChoices(OnceLock<Vec<&'static str>>);
 
 /// The response to `GET /v1/tokens`.
 #[derive(Deserialize)]
@@ -40,6 +38,11 @@ struct TokenList {
 #[derive(Deserialize)]
 struct ListedToken {
     name: String,
+    role: Role,
+    #[serde(default)]
+    keys: Vec<KeyScope>,
+    #[serde(default)]
+    services: Vec<String>,
     /// For each of its secrets; `None` never expires.
     until_ms: Vec<Option<u64>>,
 }
@@ -52,6 +55,8 @@ struct TokenReachJson {
     files: Vec<String>,
     topics: Vec<String>,
     warnings: Vec<String>,
+    #[serde(default)]
+    scopes: Vec<String>,
 }
 
 /// The response to `GET /v1/audit`.
@@ -67,6 +72,11 @@ struct AuditEntry {
     who: String,
     what: String,
     status: u16,
+}
+
+pub(crate) fn register_service_choices(host: &Host, services: &[Box<dyn Service>]) {
+    let names = services.iter().map(|service| service.name()).chain(["cluster"]);
+    host.shared::<ServiceChoices>().0.get_or_init(|| names.collect());
 }
 
 pub(crate) async fn show(
@@ -97,7 +107,8 @@ async fn render_page(host: &Host, request: &ConsolePageRequest, token: &str) -> 
         )
     } else {
         let now_ms = host.cluster_time().await?.agreed_unix_ms();
-        render_tokens(get_as_caller(host, token, "/v1/tokens").await?, listing, caller, now_ms)
+        let services = host.shared::<ServiceChoices>().0.get().cloned().unwrap_or_default();
+        render_tokens(get_as_caller(host, token, "/v1/tokens").await?, listing, caller, &services, now_ms)
     };
     Ok(html! {
         @if is_signed_in {
@@ -138,12 +149,13 @@ fn render_tokens(
     TokenList { mut tokens, reach }: TokenList,
     listing: Listing<'_>,
     caller: &Caller,
+    services: &[&str],
     now_ms: u64,
 ) -> Markup {
     let is_empty = tokens.is_empty();
     tokens.sort_indirect_by_key(|token| token.name.starts_with(NODE_PREFIX));
     let (tokens, pager) = listing.select(tokens, |token| &token.name);
-    let rows = html! { @for token in &tokens { @if let Some(reach) = reach.get(&token.name) { (render_token(token, reach, caller, now_ms)) } } };
+    let rows = html! { @for token in &tokens { @if let Some(reach) = reach.get(&token.name) { (render_token(token, reach, caller, services, now_ms)) } } };
     let list = html! {
         @if is_empty {
             p.empty { "A token gives a person or a program a role, and can be limited to some keys and services. Create an admin token first." }
@@ -151,10 +163,19 @@ fn render_tokens(
             (render_table("Tokens", &["token", "state", "role", "reaches", "expires (UTC)", ""], rows)) (pager)
         }
     };
-    html! { div.toolbar { (listing.filter_form("Filter tokens")) (create_action()) } (live_region("tokens", list)) }
+    html! {
+        div.toolbar { (listing.filter_form("Filter tokens")) (actions::create_s3_key()) (actions::create_token(services)) }
+        (live_region("tokens", list))
+    }
 }
 
-fn render_token(token: &ListedToken, reach: &TokenReachJson, caller: &Caller, now_ms: u64) -> Markup {
+fn render_token(
+    token: &ListedToken,
+    reach: &TokenReachJson,
+    caller: &Caller,
+    services: &[&str],
+    now_ms: u64,
+) -> Markup {
     let until_ms = token.until_ms.iter().map(|until_ms| until_ms.unwrap_or(u64::MAX)).max().unwrap_or(0);
     let state = match until_ms.saturating_sub(now_ms) {
         0 => badge(Tone::Critical, "expired"),
@@ -171,53 +192,24 @@ fn render_token(token: &ListedToken, reach: &TokenReachJson, caller: &Caller, no
         [only] if only == "*" => format!("all {kind}"),
         _ => format!("{kind} {}", names.join(", ")),
     });
+    let grant = Grant { role: token.role, keys: token.keys.clone(), services: token.services.clone() };
+    let rights = actions::RightsFields::new(&grant, &reach.scopes);
+    let is_own = token.name == caller.name();
     html! {
         tr data-name=(token.name) {
             td { (token.name) }
             td { (state) }
             td { (reach.role) }
-            td { (Vec::from_iter(scopes).join("; ")) @for warning in &reach.warnings { div.small.error { (warning) } } }
+            td {
+                @if reach.scopes.is_empty() { (Vec::from_iter(scopes).join("; ")) } @else { code { (reach.scopes.join(", ")) } }
+                @for warning in &reach.warnings { div.small.error { (warning) } }
+            }
             td.nowrap { @if until_ms == u64::MAX { "never" } @else { (format_time(until_ms)) } }
-            td.nowrap { @if !token.name.starts_with(NODE_PREFIX) { (token_actions(&token.name, token.name == caller.name())) } }
+            td.nowrap { @if !token.name.starts_with(NODE_PREFIX) {
+                (actions::edit_token(&token.name, is_own, &rights, services)) (actions::rotate_and_revoke(&token.name, is_own))
+            } }
         }
     }
-}
-
-fn create_action() -> ActionForm {
-    let keys = FormField::text("keys", "Keys")
-        .hint("Comma-separated: SPACE, SPACE/PREFIX, files/BUCKET/, topics/PREFIX or *.");
-    let services = FormField::text("services", "Services")
-        .hint("Comma-separated. Without keys and services, the token reaches everything.");
-    let lifetime =
-        FormField::text("lasts", "Lifetime").hint("Such as 12h or 90d. Without one, it never expires.");
-    ActionForm::new("Create token", "POST", "/v1/tokens")
-        .primary()
-        .description("The secret is shown only once.")
-        .command(["flotilla", "token", "create"])
-        .field(FormField::text("name", "Name").required().in_json("/name").argument())
-        .field(FormField::select("role", "Role", ROLES).in_json("/role").flag("--role"))
-        .field(keys.list().in_json("/keys").flag("--keys"))
-        .field(services.list().in_json("/services").flag("--service"))
-        .field(lifetime.duration_ms().in_json("/lasts_ms").flag("--lasts"))
-        .show_result("/token")
-        .show_warnings("/reach/warnings")
-}
-
-fn token_actions(name: &str, is_own: bool) -> Markup {
-    let path = format!("/v1/tokens/{}", url_encode(name));
-    let own = if is_own { " You are signed in with this token." } else { "" };
-    let overlap = FormField::text("keep", "Keep the old secret for").value("1h").hint("0 ends it at once.");
-    let rotate = ActionForm::new("Rotate", "POST", format!("{path}/rotate"))
-        .title(format!("Rotate the token {name}"))
-        .description(format!("The new secret is shown only once.{own}"))
-        .command(["flotilla", "token", "rotate", name])
-        .field(overlap.duration_ms().in_query().flag("--keep"))
-        .show_result("/token");
-    let revoke = ActionForm::new("Revoke", "DELETE", path)
-        .title(format!("Revoke the token {name}"))
-        .destructive(format!("All nodes refuse it from now on, and close its connections.{own}"))
-        .command(["flotilla", "token", "revoke", name]);
-    html! { (rotate) (revoke) }
 }
 
 fn render_audit_log(AuditLog { entries }: AuditLog, listing: Listing<'_>) -> Markup {

@@ -1,6 +1,9 @@
-//! The Connect page: each endpoint's addresses, as the nodes report them, and a first command.
+//! The Connect page: an application's settings, then each endpoint's addresses, as the nodes report them, and a first command.
+
+mod application;
 
 use crate::context::ConsoleContext;
+use crate::page_response::page_request;
 use axum::Extension;
 use axum::http::Uri;
 use axum::response::Response;
@@ -11,7 +14,23 @@ use maud::{Markup, html};
 use proto::NodeId;
 use serde::Deserialize;
 use service_host::html::{Tone, badge, copyable, live_region};
-use service_host::{ConnectHint, Endpoint, Failure, Host, PartState};
+use service_host::{Caller, ConnectHint, ConsolePageRequest, Endpoint, Failure, Host, PartState};
+
+/// The services whose cards come first, in this order. The others follow by title.
+const MOST_USED: [&str; 12] = [
+    "redis",
+    "s3",
+    "kafka",
+    "logs",
+    "metrics",
+    "balancer",
+    "console",
+    "etcd",
+    "zookeeper",
+    "consul",
+    "dns",
+    "web",
+];
 
 /// The response to `GET /v1/services`.
 #[derive(Deserialize)]
@@ -43,11 +62,23 @@ impl NodePort<'_> {
     }
 }
 
-pub(crate) async fn show(console: Extension<ConsoleContext>, uri: Uri) -> Response {
-    console.respond(&uri, "Connect", Box::pin(render_page(&console.host))).await
+pub(crate) async fn show(
+    console: Extension<ConsoleContext>,
+    uri: Uri,
+    Extension(caller): Extension<Caller>,
+) -> Response {
+    let request = page_request(caller, "", &uri);
+    console.respond(&uri, "Connect", Box::pin(render_page(&console.host, &request))).await
 }
 
-async fn render_page(host: &Host) -> Result<Markup, Failure> {
+async fn render_page(host: &Host, request: &ConsolePageRequest) -> Result<Markup, Failure> {
+    let (settings, endpoints) =
+        tokio::join!(application::render_section(host, request), render_endpoints(host));
+    let endpoints = endpoints?;
+    Ok(html! { h2 { "Applications" } (live_region("application", settings)) h2 { "Endpoints" } (endpoints) })
+}
+
+async fn render_endpoints(host: &Host) -> Result<Markup, Failure> {
     let survey = host.survey_nodes::<NodeParts>("/v1/services").await?;
     let nodes = &survey.replies;
     let own = [
@@ -57,12 +88,19 @@ async fn render_page(host: &Host) -> Result<Markup, Failure> {
         }),
     ];
     let own = own.map(|hint| (host.name(), hint));
+    // Two services share this endpoint.
+    let receiver = if find_ports(host, nodes, "logs", None).is_empty() { "metrics" } else { "logs" };
+    let telemetry = (receiver, ConnectHint::for_routes("", "OpenTelemetry", format_otlp_exports));
     let (disabled, mut enabled): (Vec<_>, Vec<_>) = own
         .iter()
+        .chain([&telemetry])
         .chain(host.connect_hints())
         .map(|(service, hint)| (service, hint, find_ports(host, nodes, service, hint.listener)))
         .partition(|(.., ports)| ports.is_empty());
-    enabled.sort_indirect_by_key(|(service, hint, _)| (**service != host.name(), hint.title));
+    enabled.sort_indirect_by_key(|(service, hint, _)| {
+        let rank = MOST_USED.iter().position(|name| name == *service).unwrap_or(usize::MAX);
+        (rank, hint.path, hint.title)
+    });
     // TCP and UDP on one port are one endpoint.
     let ports = enabled.iter().flat_map(|(.., ports)| ports);
     let shown = ports.filter_map(|port| port.listener?.listen.as_ref()).collect_set();
@@ -85,11 +123,20 @@ async fn render_page(host: &Host) -> Result<Markup, Failure> {
     Ok(html! {
         p.soft {
             "A client can use any of an endpoint's addresses."
-            @if host.authenticator().mode() == access::TokenMode::Required { " The commands read a token from " code { "FLOTILLA_TOKEN" } "; " code { "flotilla token create NAME --s3" } " prints the variables for S3." }
+            @if host.authenticator().mode() == access::TokenMode::Required { " The commands read a token from " code { "FLOTILLA_TOKEN" } "; " a href="/access" { "Access" } " issues tokens and S3 keys." }
             @if host.is_secure() { " " code { "FLOTILLA_CA_FILE" } " must name the CA's certificate." }
         }
         (live_region("endpoints", endpoints))
     })
+}
+
+fn format_otlp_exports(at: &Endpoint) -> String {
+    let options = at.options(
+        r#"OTEL_EXPORTER_OTLP_CERTIFICATE="$FLOTILLA_CA_FILE""#,
+        r#"OTEL_EXPORTER_OTLP_HEADERS="Authorization=Bearer%20$FLOTILLA_TOKEN""#,
+    );
+    let fixed = "OTEL_EXPORTER_OTLP_PROTOCOL=http/protobuf OTEL_TRACES_EXPORTER=none";
+    format!("export OTEL_EXPORTER_OTLP_ENDPOINT='{}' {fixed}{options}", at.url(""))
 }
 
 /// The ports of the listener `name` of `service`; without a name, the HTTP ports of the nodes that run the service.

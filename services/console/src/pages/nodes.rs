@@ -1,4 +1,6 @@
-//! The Nodes page: zones, replicas and moves, with drains and leadership transfers. It needs no quorum.
+//! The Nodes page and each node's own: zones, replicas and moves, with drains and leadership transfers. They need no quorum.
+
+mod detail;
 
 use crate::cluster_view::{ClusterView, GroupView, NodeView};
 use crate::context::ConsoleContext;
@@ -11,8 +13,10 @@ use cluster_health::map::{GroupJson, NodeJson};
 use common::btree::CollectBTree;
 use common::units::{format_bytes, format_duration_ms};
 use maud::{Markup, html};
-use service_host::html::{ActionForm, FormField, Listing, Tone, badge, facts, live_region, render_table};
-use service_host::{Caller, ConsolePageRequest, PermissionTarget, Right};
+use service_host::html::{
+    ActionForm, FormField, Listing, Tone, badge, breadcrumbs, facts, live_region, render_table,
+};
+use service_host::{Caller, ConsolePageRequest, Failure, PageNotFound, PermissionTarget, Right};
 
 pub(crate) async fn show(
     console: Extension<ConsoleContext>,
@@ -20,9 +24,29 @@ pub(crate) async fn show(
     Extension(caller): Extension<Caller>,
 ) -> Response {
     let request = page_request(caller, "", &uri);
-    let content =
-        async { Ok(live_region("nodes", render_cluster(&console.cluster_snapshot().await.fleet, &request))) };
-    console.respond(&uri, "Nodes", Box::pin(content)).await
+    console.respond(&uri, "Nodes", Box::pin(render_page(&console, &request))).await
+}
+
+async fn render_page(console: &ConsoleContext, request: &ConsolePageRequest) -> Result<Markup, Failure> {
+    let snapshot = console.cluster_snapshot().await;
+    let cluster = &snapshot.fleet;
+    let Some(id) = request.query.get("node") else {
+        return Ok(live_region("nodes", render_cluster(cluster, request)));
+    };
+    let found =
+        cluster.map.nodes.iter().zip(&cluster.nodes).find(|(node, _)| id.parse::<u64>() == Ok(node.id));
+    let (node, view) = found.ok_or_else(|| PageNotFound::new(format!("The cluster has no node {id}.")))?;
+    let content = html! {
+        div.toolbar {
+            (render_state(cluster, node, view))
+            a.button href={ "/logs/log?words=n" (node.id) } { "Node log" }
+            (drain_action(cluster, node).requires(&request.caller, Right::Admin, PermissionTarget::Cluster))
+        }
+        (detail::render_details(cluster, node, view))
+    };
+    Ok(
+        html! { (breadcrumbs(&[("Nodes", "/nodes")], &format!("n{}", node.id))) (live_region("node", content)) },
+    )
 }
 
 fn all_groups(cluster: &ClusterView) -> impl Iterator<Item = &GroupJson> {
@@ -64,15 +88,8 @@ fn render_node(cluster: &ClusterView, node: &NodeJson, view: &NodeView, caller: 
         .filter(|group| group.voters.contains(&node.id) || group.learners.contains(&node.id));
     html! {
         tr data-name=(node.id) {
-            td { "n" (node.id) " " span.small.soft { (node.http) } }
-            td {
-                @match view.unavailable_reason() {
-                    Some(reason) => (badge(Tone::Critical, reason.trim_start_matches("is "))),
-                    None => (badge(Tone::Good, "up")),
-                }
-                @if node.is_draining() { " " (badge(Tone::Warning, "draining")) }
-                @if cluster.shortages.contains_key(&node.id) { " " (badge(Tone::Critical, "refuses new data")) }
-            }
+            td { a href={ "/nodes?node=" (node.id) } { "n" (node.id) } " " span.small.soft { (node.http) } }
+            td { (render_state(cluster, node, view)) }
             td { (node.zone) }
             td { (replicas.count()) }
             td { (cluster.groups.iter().filter(|group| group.leader == Some(view.id)).count()) }
@@ -84,6 +101,17 @@ fn render_node(cluster: &ClusterView, node: &NodeJson, view: &NodeView, caller: 
             }
             td { (drain_action(cluster, node).requires(caller, Right::Admin, PermissionTarget::Cluster)) }
         }
+    }
+}
+
+fn render_state(cluster: &ClusterView, node: &NodeJson, view: &NodeView) -> Markup {
+    html! {
+        @match view.unavailable_reason() {
+            Some(reason) => (badge(Tone::Critical, reason.trim_start_matches("is "))),
+            None => (badge(Tone::Good, "up")),
+        }
+        @if node.is_draining() { " " (badge(Tone::Warning, "draining")) }
+        @if cluster.shortages.contains_key(&node.id) { " " (badge(Tone::Critical, "refuses new data")) }
     }
 }
 

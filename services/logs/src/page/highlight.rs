@@ -38,6 +38,16 @@ impl Highlighter {
         }
     }
 
+    /// As [`render`](Self::render), but line breaks and tabs keep their effect, as a stack trace needs.
+    pub(super) fn render_block(&self, bytes: &[u8]) -> Markup {
+        let pieces = bytes.split_inclusive(|byte| matches!(byte, b'\n' | b'\t')).map(|piece| match piece {
+            [text @ .., b'\r', b'\n'] | [text @ .., b'\n'] => (text, "\n"),
+            [text @ .., b'\t'] => (text, "\t"),
+            text => (text, ""),
+        });
+        html! { @for (text, end) in pieces { (self.render(text)) (end) } }
+    }
+
     fn split<'a>(&self, text: &'a str) -> Vec<(&'a str, bool)> {
         let folded = fold_case(text);
         let mut matches: Vec<_> = self.0.iter().flat_map(|term| term.find_in(&folded)).collect();
@@ -82,6 +92,15 @@ fn fold_case(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A block keeps its lines and tabs, and no other control character.
+    #[test]
+    fn blocks_keep_their_lines() {
+        assert_eq!(
+            Highlighter::new("at").render_block(b"<e>\r\n\tat\r\x1b").0,
+            "&lt;e&gt;\n\t<mark>at</mark>\\r\\x1b"
+        );
+    }
 
     /// Whole words, phrases and open ends are marked in any case, and the line stays text.
     #[test]

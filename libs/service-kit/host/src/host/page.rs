@@ -23,6 +23,7 @@ impl ConsolePage {
             name: None,
             group: NavGroup::default(),
             parent: None,
+            has_menu_link: false,
             render: into_callback(render),
             search: None,
             problems: None,
@@ -40,6 +41,12 @@ impl ConsolePage {
     #[must_use]
     pub fn tab_of(self, parent: &'static str) -> Self {
         Self { parent: Some(parent), ..self }
+    }
+
+    /// Gives a [tab](Self::tab_of) a link in the menu too, because people look for it by its own name.
+    #[must_use]
+    pub fn with_menu_link(self) -> Self {
+        Self { has_menu_link: true, ..self }
     }
 
     /// Answers the console's search box.
@@ -121,6 +128,11 @@ impl ServiceConsolePage {
     /// The name of the page of which this is a tab.
     pub fn parent(&self) -> Option<&'static str> {
         self.page.parent
+    }
+
+    /// Whether the menu links to the page even if it is a tab.
+    pub fn has_menu_link(&self) -> bool {
+        self.page.has_menu_link
     }
 
     /// Refuses a reader who may not use the service.

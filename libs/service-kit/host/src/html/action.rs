@@ -37,6 +37,7 @@ struct RequestTemplate {
     command: String,
     preview: Option<String>,
     result: Option<&'static str>,
+    variables: Vec<(&'static str, &'static str)>,
     warnings: Option<&'static str>,
     next: Option<String>,
 }
@@ -125,6 +126,12 @@ impl ActionForm {
     /// Keeps the dialog open after a success, and shows this part of the response for copying: a JSON pointer, or `""` for all.
     pub fn show_result(mut self, pointer: &'static str) -> Self {
         self.request.result = Some(pointer);
+        self
+    }
+
+    /// Shows lines of `NAME=value` in place of the [result](Self::show_result), if the response has a value at each name's JSON pointer.
+    pub fn show_variables(mut self, variables: &[(&'static str, &'static str)]) -> Self {
+        self.request.variables = variables.to_vec();
         self
     }
 

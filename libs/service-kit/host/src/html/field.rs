@@ -17,6 +17,8 @@ pub struct FormField {
     conversion: Option<&'static str>,
     destination: Option<String>,
     command_role: Option<&'static str>,
+    item_pattern: Option<&'static str>,
+    condition: Option<&'static str>,
 }
 
 #[derive(Clone, Debug)]
@@ -25,6 +27,7 @@ enum InputControl {
     Lines { shows_diff: bool },
     Select(Vec<(String, String)>),
     Checkbox,
+    Choices(Vec<(String, bool)>),
 }
 
 impl FormField {
@@ -40,6 +43,8 @@ impl FormField {
             conversion: None,
             destination: None,
             command_role: None,
+            item_pattern: None,
+            condition: None,
         }
     }
 
@@ -66,6 +71,16 @@ impl FormField {
     /// `true` if checked, otherwise empty. Its [`flag`](Self::flag) takes no value.
     pub fn checkbox(name: &'static str, label: &'static str) -> Self {
         Self { control: InputControl::Checkbox, conversion: Some("json"), ..Self::text(name, label) }
+    }
+
+    /// A checkbox for each value, and whether it starts checked. The checked ones are sent as a [`list`](Self::list).
+    pub fn choices(name: &'static str, label: &'static str, options: Vec<(String, bool)>) -> Self {
+        Self { control: InputControl::Choices(options), ..Self::text(name, label) }.list()
+    }
+
+    /// Shows and sends the field only while the field `name` has a value; with `!name`, only while it has none.
+    pub fn only_with(self, name: &'static str) -> Self {
+        Self { condition: Some(name), ..self }
     }
 
     /// The initial value.
@@ -113,6 +128,16 @@ impl FormField {
         Self { conversion: Some("list"), ..self }
     }
 
+    /// As [`list`](Self::list), with each item in the place of `{}` in `pattern`.
+    pub fn list_of(self, pattern: &'static str) -> Self {
+        Self { item_pattern: Some(pattern), ..self }.list()
+    }
+
+    /// As [`list`](Self::list), with one item on each line.
+    pub fn lines(self) -> Self {
+        Self { conversion: Some("lines"), ..self }
+    }
+
     /// Sets this JSON pointer of the body, such as `/check/url`. Missing parents become objects.
     pub fn in_json(self, pointer: &str) -> Self {
         Self { destination: Some(format!("json:{pointer}")), ..self }
@@ -154,7 +179,8 @@ impl Render for FormField {
         let id = format!("field-{}", self.name);
         let hint_id = self.hint.as_ref().map(|_| format!("{id}-hint"));
         html! {
-            div.field data-conversion=[self.conversion] data-destination=[&self.destination] data-flag=[self.command_role] {
+            div.field data-conversion=[self.conversion] data-destination=[&self.destination] data-flag=[self.command_role]
+                data-pattern=[self.item_pattern] data-condition=[self.condition] {
                 label for=(id) { (self.label) }
                 @match &self.control {
                     InputControl::Line => {
@@ -170,6 +196,11 @@ impl Render for FormField {
                     InputControl::Select(options) => {
                         select id=(id) name=(self.name) required[self.is_required] aria-describedby=[&hint_id] {
                             @for (value, label) in options { option value=(value) selected[*value == self.value] { (label) } }
+                        }
+                    }
+                    InputControl::Choices(options) => {
+                        fieldset.choices id=(id) name=(self.name) aria-label=(self.label) aria-describedby=[&hint_id] {
+                            @for (value, is_checked) in options { label { input type="checkbox" value=(value) checked[*is_checked]; (value) } }
                         }
                     }
                     InputControl::Checkbox => {
