@@ -103,9 +103,9 @@ class Operator:
         self.backup_login = {}
         if security.authority():
             self.variables |= {"FLOTILLA_CA_FILE": security.authority(), "FLOTILLA_TOKEN": cluster.admin_token()}
-            self.backup_login = {
-                "FLOTILLA_TOKEN": cluster.command("token", "create", "backup", "--role=backup").strip()
-            }
+            file = cluster.folder / "backup-token"
+            cluster.command("token", "create", "backup", "--role=backup", f"--to={file}")
+            self.backup_login = {"FLOTILLA_TOKEN": file.read_text().strip()}
 
     def start(self, *words, **variables):
         pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
@@ -253,7 +253,8 @@ def main(binary, weed):
         variables = first.folder / "variables"
         variables.write_text("".join(f"{name}={value}\n" for name, value in store.variables.items()))
         for cluster in (first, second):
-            cluster.start_test_nodes([f"backup.environment_file={variables}"])
+            login = [] if security.IS_PLAINTEXT_RUN else [f"backup.token_file={cluster.folder}/backup-token"]
+            cluster.start_test_nodes([*login, f"backup.environment_file={variables}"])
         old, new = Operator(first, store), Operator(second, store)
         old.run("kv", "put", "greeting", "hello")
         check_refusals(old, store)

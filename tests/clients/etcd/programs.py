@@ -21,9 +21,21 @@ def new_cluster(size=3):
     return harness.Cluster(BINARY, {"http": 9810, "peer": 9813, "etcd": 9816}, size)
 
 
+def issue_certificate(cluster, folder):
+    """Returns etcdctl's flags for it."""
+    subprocess.run([BINARY, "cert", cluster.folder / folder, "node=127.0.0.1"], check=True, capture_output=True)
+    return certificate_flags(cluster.folder / folder)
+
+
+def certificate_flags(folder):
+    return [f"--cert={folder}/node.pem", f"--key={folder}/node-key.pem"]
+
+
 def check_etcdctl():
     with new_cluster() as cluster:
-        start_flotilla(cluster)
+        # For `--cluster`, etcdctl asks for the members without its user.
+        certificate = [] if security.IS_PLAINTEXT_RUN else issue_certificate(cluster, "clients")
+        start_flotilla(cluster, ["services.etcd.client_authority=clients/authority.pem"] if certificate else [])
         nodes = endpoints_of(cluster)
         assert etcdctl(nodes, "put", "a", "1") == "OK\n"
         assert etcdctl(nodes, "txn", stdin='value("a") = "1"\n\nput a 2\n\nget a\n\n') == "SUCCESS\n\nOK\n"
@@ -41,7 +53,7 @@ def check_etcdctl():
         assert etcdctl(nodes, "lock", "name", "echo", "held") == "held\n"
         assert re.fullmatch(r"office/\w+ me", follow(cluster, 2, "elect", "office", "me"))
         harness.wait_for("all are members", lambda: etcdctl(nodes, "member", "list").count("started") == 3)
-        assert etcdctl(nodes[:1], "endpoint", "health", "--cluster").count("is healthy") == 3
+        assert etcdctl(nodes[:1], "endpoint", "health", "--cluster", *certificate).count("is healthy") == 3
         statuses = [it["Status"] for it in json.loads(etcdctl(nodes, "endpoint", "status", "-w=json"))]
         assert sum(it["leader"] == it["header"]["member_id"] for it in statuses) == 1, statuses
         hashes = json.loads(etcdctl(nodes, "endpoint", "hashkv", "--rev=4", "-w=json"))
@@ -65,28 +77,24 @@ def follow(cluster, lines, *words):
 def check_credentials():
     """A token or a certificate admits a client over TLS, and nothing else does."""
     with new_cluster(size=1) as cluster:
-        for folder in ("clients", "strangers"):
-            subprocess.run([BINARY, "cert", cluster.folder / folder, "node=127.0.0.1"], check=True, capture_output=True)
+        client, stranger = (issue_certificate(cluster, folder) for folder in ("clients", "strangers"))
         start_flotilla(cluster, ["services.etcd.client_authority=clients/authority.pem"], always_secure=True)
 
         def run(flags, *words, status=0):
             return etcdctl(endpoints_of(cluster), "--user=", *flags, *words, status=status)
 
-        def certificate(folder):
-            return [f"--cert={cluster.folder / folder}/node.pem", f"--key={cluster.folder / folder}/node-key.pem"]
-
         def login(name, *flags):
             return [f"--user=any:{cluster.command('token', 'create', name, *flags).strip()}"]
 
-        run(certificate("clients"), "put", "a", "1")
+        run(client, "put", "a", "1")
         reader, writer = (login(role, f"--role={role}", "--service=etcd") for role in ("read", "write"))
         run(writer, "put", "a", "2")
         assert "permission denied" in run(reader, "put", "a", "3", status=1)
         assert "permission denied" in run(login("other", "--role=write", "--service=redis"), "get", "a", status=1)
         assert "user name is empty" in run([], "put", "a", "3", status=1)
         assert "authentication failed" in run(["--user=any:wrong"], "put", "a", "3", status=1)
-        for folder in ("strangers", security.certificates(cluster.binary)):
-            run(certificate(folder), "put", "a", "3", "--command-timeout=1s", status=1)
+        for certificate in (stranger, certificate_flags(security.certificates(cluster.binary))):
+            run(certificate, "put", "a", "3", "--command-timeout=1s", status=1)
         assert run(reader, "get", "a") == "a\n2\n"
 
 

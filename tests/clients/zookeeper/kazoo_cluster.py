@@ -38,10 +38,13 @@ class Ensemble(list):
         return []
 
 
-def new_client(hosts, auth_data=(), **options):
+INITIALIZE = KazooClient.__init__
+
+
+def initialize_with_login(client, *arguments, auth_data=(), **options):
     """The token comes in addition to the identities that a test chooses."""
     login = harness.security.kazoo()
-    return KazooClient(hosts, auth_data={*login.pop("auth_data", ()), *auth_data}, **login, **options)
+    INITIALIZE(client, *arguments, auth_data={*login.pop("auth_data", ()), *auth_data}, **login, **options)
 
 
 @pytest.fixture(autouse=True, scope="session")
@@ -51,5 +54,5 @@ def flotilla():
         cluster.log_in("zookeeper")
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr("kazoo.testing.harness.get_global_cluster", lambda: Ensemble([Server(cluster)]))
-            patch.setattr("kazoo.testing.harness.KazooClient", new_client)
+            patch.setattr(KazooClient, "__init__", initialize_with_login)
             yield

@@ -19,6 +19,8 @@ PORTS = {"http": 9840, "peer": 9843, "zookeeper": 9846}
 
 JARS = "zookeeper curator-client curator-framework curator-recipes curator-x-discovery guava slf4j-nop"
 JARS += " jackson-core jackson-databind jackson-annotations"
+# TLS needs these, which the class path of Debian's ZooKeeper lacks.
+JARS += " netty-codec netty-resolver netty-transport-native-unix-common"
 JAVA = ["java", "-XX:TieredStopAtLevel=1", "-cp", ":".join(f"/usr/share/java/{jar}.jar" for jar in JARS.split())]
 
 
@@ -75,7 +77,7 @@ def check_zkcli():
     with harness.Cluster(BINARY, PORTS, size=1) as cluster:
         words = ["/usr/share/zookeeper/bin/zkCli.sh", "-server", start(cluster), "-waitforconnection"]
         options = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True, "timeout": harness.TIMEOUT_S}
-        options["env"] = os.environ | {"CLIENT_JVMFLAGS": " ".join(java_tls())}
+        options["env"] = os.environ | {"CLIENT_JVMFLAGS": " ".join([*JAVA[1:], *java_tls()])}
         login = [f"addauth token {security.token()}"] if security.token() else []
         printed = subprocess.run(words, input="\n".join([*login, *script, "quit\n"]), check=False, **options).stdout
         assert all(expected in printed for expected in script.values()), printed

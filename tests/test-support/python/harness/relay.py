@@ -17,7 +17,7 @@ from typing import Any
 
 from . import security
 from .cluster import Cluster
-from .tunnel import copy_stream
+from .tunnel import copy_both_ways
 
 # Where a connection's first frame has the id of the calling node.
 CALLER = slice(37, 45)
@@ -82,7 +82,7 @@ class RelayedCluster(Cluster):
             hold = partial(self._hold, {node, int.from_bytes(hello[CALLER], "little")} - {0})
             await hold()
             to_called.write(hello)
-            await asyncio.gather(copy_stream(from_caller, to_called, hold), copy_stream(from_called, to_caller, hold))
+            await copy_both_ways((from_caller, to_caller), (from_called, to_called), hold)
 
     async def _hold(self, nodes: set[int]) -> None:
         while self.victim.value in nodes:
