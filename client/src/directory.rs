@@ -586,8 +586,14 @@ fn find_token_rejection(faults: &SeedFaults<'_>) -> Option<Error> {
 
 /// Whether an immediate retry of the seeds is unlikely to help.
 fn is_permanent_failure(faults: &SeedFaults<'_>) -> bool {
-    known_seed_faults(faults).all(|fault| fault.cause == AttemptFailureCause::ConnectionRefused)
-        || find_wrong_setting(faults).is_some()
+    // A peer port, or another program's, rejects the request.
+    let is_wrong_address = |fault: &AttemptFailure| {
+        matches!(
+            (&fault.cause, &fault.code),
+            (AttemptFailureCause::ConnectionRefused, _) | (AttemptFailureCause::Rejection, Code::BadRequest)
+        )
+    };
+    known_seed_faults(faults).all(is_wrong_address) || find_wrong_setting(faults).is_some()
 }
 
 fn find_wrong_setting(faults: &SeedFaults<'_>) -> Option<&'static str> {

@@ -1,4 +1,4 @@
-//! Released command lines that clap's subcommands cannot express: a verb after `--`, and a job, topic or folder that is named like a verb.
+//! Released command lines that clap's subcommands cannot express: a verb after `--`, the value `-o`, and a job, topic or folder that is named like a verb.
 //! Only a line that does not parse is rewritten, so no valid line changes its meaning.
 
 use clap::{ArgMatches, Command};
@@ -6,10 +6,23 @@ use std::ffi::OsString;
 
 /// Parses `arguments`, or else their equivalent with a subcommand. An error is about the line as it was typed.
 pub(crate) fn parse_any_form(top: &mut Command, arguments: &[OsString]) -> Result<ArgMatches, clap::Error> {
+    // Parsing freezes a definition, so the copy comes first.
+    let has_short = arguments.iter().any(|argument| argument.as_encoded_bytes().starts_with(b"-o"));
+    let released = has_short.then(|| without_output_short(top.clone()));
     top.try_get_matches_from_mut(arguments).or_else(|error| {
+        if let Some(Ok(matches)) = released.map(|released| released.try_get_matches_from(arguments)) {
+            return Ok(matches);
+        }
         let rewritten = rewrite_with_subcommand(top, arguments).filter(|_| error.use_stderr());
         rewritten.and_then(|line| top.try_get_matches_from_mut(line).ok()).ok_or(error)
     })
+}
+
+/// The definition under which `kv put KEY -o` stores the text `-o`.
+fn without_output_short(command: Command) -> Command {
+    command
+        .mut_args(|option| if option.get_short() == Some('o') { option.short(None) } else { option })
+        .mut_subcommands(without_output_short)
 }
 
 fn rewrite_with_subcommand(top: &Command, arguments: &[OsString]) -> Option<Vec<OsString>> {

@@ -347,6 +347,7 @@ mod tests {
             ("balancer --timeout=1s -- set -file", "set"),
             ("pubsub keep --timeout 1s", "show"),
             ("pubsub help", ""),
+            ("kv put k -o", "put"),
             ("work delete", "show"),
             ("work run", "show"),
             ("work list 0001", "show"),
