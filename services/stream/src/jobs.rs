@@ -347,7 +347,9 @@ impl StreamJobClient {
         let mut on_log = given.clone();
         on_log.source.topic = Some(url.clone());
         match self.get_job_record(&given.name).await {
-            Ok(known) if known.description == on_log => return Ok(on_log),
+            Ok(known) if known.description == on_log || known.description == *given => {
+                return Ok(known.description);
+            }
             Ok(_) | Err(StreamJobError::Unknown(_)) => {}
             Err(error) => return Err(error),
         }

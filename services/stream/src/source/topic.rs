@@ -35,6 +35,8 @@ struct TopicListResponse {
 struct TopicMessageCount {
     topic: String,
     messages: u64,
+    /// Present if Kafka or `/v1/topics` created the topic. No pattern's setting applies to it then.
+    partitions: Option<u32>,
 }
 
 async fn list_topics(client: &Client) -> Result<TopicListResponse, AttemptError> {
@@ -53,6 +55,9 @@ pub(crate) async fn is_durable_topic(client: &Client, name: &str) -> Result<bool
     };
     let topics: TopicListResponse = serde_json::from_slice(&answer)
         .map_err(|error| client::Error::Unavailable { attempts: 1, last: error.to_string() })?;
+    if topics.kept.iter().any(|kept| kept.topic == name && kept.partitions.is_some()) {
+        return Ok(topics.settings.contains_key(name));
+    }
     Ok(topics.settings.keys().any(|pattern| topic_pattern_matches(pattern, name)))
 }
 
