@@ -61,7 +61,16 @@ pub(crate) async fn send_rejection(
     to_head: bool,
 ) -> io::Result<()> {
     balancer.count_rejection(status);
-    let text = format!("{why}\n");
+    send_text(responder, status, format!("{why}\n"), to_head).await
+}
+
+/// Sends a response of the balancer's own.
+pub(crate) async fn send_text(
+    responder: &mut impl Responder,
+    status: u16,
+    text: String,
+    to_head: bool,
+) -> io::Result<()> {
     let mut headers = vec![Header { name: "content-type", value: b"text/plain; charset=utf-8" }];
     if matches!(status, 429 | 503) {
         headers.push(Header { name: "retry-after", value: b"1" });

@@ -3,7 +3,7 @@
 use crate::backend::Http1Connection;
 use crate::balancer::BalancerState;
 use crate::client_info::ClientInfo;
-use crate::forward::{ForwardOutcome, forward, send_rejection};
+use crate::forward::{ForwardOutcome, forward, send_rejection, send_text};
 use crate::measured_responder::MeasuredResponder;
 use crate::routed_request::RoutedRequest;
 use service_host::Connection;
@@ -37,6 +37,12 @@ pub(crate) async fn serve_connection(
             },
             Err(refusal) => break (refusal.status, refusal.why.to_owned(), false),
         };
+        if let Some(lookup) = balancer.host.look_up_acme_challenge(request.method, request.target)
+            && let Some(answer) = lookup.await
+        {
+            responder.inner.client = ClientCapabilities::default();
+            return send_text(&mut responder, 200, answer, false).await;
+        }
         let plan = match RoutedRequest::new(
             &balancer.routing_table(),
             balancer.host.refusals(),

@@ -4,7 +4,7 @@
 
 use crate::balancer::BalancerState;
 use crate::client_info::ClientInfo;
-use crate::forward::{ForwardOutcome, forward, send_rejection};
+use crate::forward::{ForwardOutcome, forward, send_rejection, send_text};
 use crate::http2_body::{Http2BodySink, Http2BodySource};
 use crate::http2_head::{self, HEADER_LIST_BYTES_MAX};
 use crate::measured_responder::MeasuredResponder;
@@ -103,6 +103,11 @@ async fn handle_request(
 ) -> io::Result<()> {
     let (head, mut stream) = request.into_parts();
     let to_head = head.method == Method::HEAD;
+    if let Some(lookup) = balancer.host.look_up_acme_challenge(head.method.as_str(), head.uri.path())
+        && let Some(answer) = lookup.await
+    {
+        return send_text(responder, 200, answer, false).await;
+    }
     let mut plan =
         match route_request(balancer, caller, &head, stream.is_end_stream(), &mut responder.traffic) {
             Ok(plan) => plan,

@@ -145,7 +145,7 @@ impl Service for WebService {
         let source = SiteSource::Cluster(sites.clone());
         let listener = Listener::tcp("http", Right::Read, move |host, connection| {
             let memory = ConnectionMemory::new(host.memory(), connection.holder().clone());
-            serve_connection(source.clone(), proxy.clone(), answered.clone(), memory, connection)
+            serve_connection(host, source.clone(), proxy.clone(), answered.clone(), memory, connection)
         });
         Parts::new()
             .routes(routes::routes(&sites))
@@ -159,6 +159,7 @@ impl Service for WebService {
 }
 
 async fn serve_connection(
+    host: Host,
     source: SiteSource,
     proxy: Arc<Proxy>,
     answered: OperationMetrics,
@@ -171,7 +172,7 @@ async fn serve_connection(
         let count = connection.read(&mut first).await?;
         connection.put_back(&first[..count]);
         let peer = ConnectionPeer { address: connection.peer().ip(), is_encrypted: connection.is_secure() };
-        WebConnection::new(&source, &proxy, &answered, connection, peer, memory).run().await
+        WebConnection::new(&source, &proxy, &answered, connection, peer, memory).with_host(&host).run().await
     };
     match served.await {
         // Browsers disconnect once they have what they need.

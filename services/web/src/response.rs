@@ -29,6 +29,14 @@ pub(crate) fn write_rejection(refusal: HttpRejection, has_body: bool, out: &mut 
     end_with_text(head, refusal.why, has_body);
 }
 
+/// Answers an ACME challenge, as the connection's last response.
+pub(crate) fn write_challenge_answer(answer: &str, out: &mut Vec<u8>) {
+    let mut head = HeadWriter::start_response(200, "OK", out);
+    head.write_connection_header(false, true);
+    head.header("content-length", answer.len().to_string());
+    head.end().extend_from_slice(answer.as_bytes());
+}
+
 /// Ends the head, and adds a line of text as the body unless the request is a `HEAD`.
 fn end_with_text(mut head: HeadWriter<'_>, text: &str, has_body: bool) {
     head.header("content-type", "text/plain; charset=utf-8");

@@ -4,13 +4,14 @@ use crate::body::{BodyWriter, ConnectionMemory};
 use crate::cluster_folder::ClusterFolderSite;
 use crate::folder::FolderSite;
 use crate::proxy::{OriginRequestHead, Proxy};
-use crate::response::{ResponseBodyRange, write_head, write_rejection};
+use crate::response::{ResponseBodyRange, write_challenge_answer, write_head, write_rejection};
 use crate::routing::{ResponseSource, RoutingDecision};
 use crate::site_request::SiteRequest;
 use crate::sites::{SiteCache, SiteResolution};
 use crate::traffic::TrafficCounters;
 use common::task::spawn_blocking;
-use service_host::OperationMetrics;
+use futures_util::future::BoxFuture;
+use service_host::{Host, OperationMetrics};
 use service_http1::{BufferedStream, Framing, HttpRejection, Request, empty_header_slots};
 use std::io;
 use std::net::IpAddr;
@@ -49,6 +50,8 @@ enum NextConnectionStep {
     ResolveInClusterFolder(Arc<ClusterFolderSite>, Arc<TrafficCounters>, Vec<u8>),
     /// Another origin answers. The request's body is still to be read.
     Proxy(Box<OriginRequestHead>),
+    /// The request may be for one of the cluster's ACME challenges.
+    LookUpChallenge(BoxFuture<'static, Option<String>>),
     ReadMore,
 }
 
@@ -89,6 +92,8 @@ pub(crate) struct WebConnection<'a, S> {
     writer: WriteHalf<S>,
     out: Vec<u8>,
     clock: DateHeaderCache,
+    /// Answers ACME challenges; a preview has none.
+    host: Option<&'a Host>,
 }
 
 impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
@@ -112,17 +117,31 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
             writer,
             out: Vec::new(),
             clock,
+            host: None,
         }
+    }
+
+    pub(crate) fn with_host(self, host: &'a Host) -> Self {
+        Self { host: Some(host), ..self }
     }
 
     /// Serves requests until the client closes the connection.
     pub(crate) async fn run(mut self) -> io::Result<()> {
+        let mut challenge_host = self.host;
         let (mut resolved, mut since, mut began) = (None, None, Instant::now());
         loop {
             if resolved.is_none() {
                 began = Instant::now();
             }
-            let goes_on = match self.next_action(resolved.take()) {
+            let goes_on = match self.next_action(resolved.take(), challenge_host) {
+                NextConnectionStep::LookUpChallenge(lookup) => {
+                    let Some(answer) = lookup.await else {
+                        challenge_host = None;
+                        continue;
+                    };
+                    write_challenge_answer(&answer, &mut self.out);
+                    return self.send_buffer(began).await;
+                }
                 NextConnectionStep::ReadMore if self.reader.read_head(&mut since).await? => continue,
                 NextConnectionStep::ReadMore => return Ok(()),
                 NextConnectionStep::ResolveInFolder(folder, head) => {
@@ -149,7 +168,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
                     forwarded?.unwrap_or(false)
                 }
             };
-            since = None;
+            (since, challenge_host) = (None, self.host);
             self.memory.holder.download().restart();
             if !goes_on {
                 return Ok(());
@@ -158,8 +177,12 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
     }
 
     /// Parses buffered input and, for a complete request, writes the response head. `resolved` is the folder's result for
-    /// it.
-    fn next_action(&mut self, resolved: Option<RoutingDecision>) -> NextConnectionStep {
+    /// it. `challenge_host` is `None` once it is known to be no challenge.
+    fn next_action(
+        &mut self,
+        resolved: Option<RoutingDecision>,
+        challenge_host: Option<&Host>,
+    ) -> NextConnectionStep {
         self.out.clear();
         let mut room = empty_header_slots();
         let (request, end) = match Request::read(self.reader.arrived(), &mut room) {
@@ -167,6 +190,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
             Ok(None) => return NextConnectionStep::ReadMore,
             Err(refusal) => return reject_request(&mut self.out, refusal),
         };
+        if let Some(lookup) =
+            challenge_host.and_then(|host| host.look_up_acme_challenge(request.method, request.target))
+        {
+            return NextConnectionStep::LookUpChallenge(lookup);
+        }
         let visitor = match SiteRequest::new(&request, self.peer.is_encrypted) {
             Ok(visitor) => visitor,
             Err(refusal) => {

@@ -8,9 +8,11 @@ use reqwest::tls::TlsInfo;
 use serde_json::{Value, json};
 use std::path::Path;
 use tempfile::TempDir;
-use tests::{Ports, Shape, TEST_TIMEOUT};
-use tokio::net::TcpStream;
+use tests::{Cluster, Ports, Shape, TEST_TIMEOUT, http};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
+use tokio::time::timeout;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 
@@ -118,6 +120,48 @@ async fn certificates_are_ordered_and_renewed() {
 
     pebble.set_resolving(true).await;
     until("a retry succeeds", async || public.await_served().await != kept).await;
+}
+
+/// Behind a proxy that reuses connections, a challenge follows other requests, and may come by HTTP/2.
+#[tokio::test(flavor = "multi_thread")]
+async fn challenges_are_answered_on_reused_connections() {
+    let mut cluster = Cluster::prepare(&one_node());
+    let [balancer, web, consul] = ["balancer", "web", "consul"].map(|name| cluster.node(1).enable(name));
+    cluster.node(1).start_and_wait().await;
+    let config = json!({"routes": [{"pool": "any"}], "pools": {"any": {"backends": {&consul: 1}}}});
+    let url = format!("http://{}/v1/balancer", cluster.seeds()[0]);
+    let request = http().put(url).header("content-type", "application/json").body(config.to_string());
+    request.send().await.unwrap().error_for_status().unwrap();
+    until("the balancer knows its route", async || {
+        let response = http().get(format!("http://{balancer}/v1/status/leader")).send().await;
+        response.is_ok_and(|response| response.status() == 200)
+    })
+    .await;
+    let authority_port = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let pebble = Pebble::start(authority_port.local_addr().unwrap().port(), 86_400).await;
+    cluster.cli().expect(5, &(pebble.order("shop.test") + " --agree-terms --wait 1ms")).await;
+    let (validation, _) = timeout(TEST_TIMEOUT, authority_port.accept()).await.unwrap().unwrap();
+    let line = BufReader::new(validation).lines().next_line().await.unwrap().unwrap();
+    let path = line.split(' ').nth(1).unwrap();
+    let answer_start = format!("{}.", path.rsplit('/').next().unwrap());
+
+    for address in [&balancer, &web, &consul] {
+        let (mut stream, mut responses) = (TcpStream::connect(address).await.unwrap(), String::new());
+        let requests = format!(
+            "GET /.well-known/acme-challenge/other HTTP/1.1\r\nhost: localhost\r\n\r\n\
+             GET {path} HTTP/1.1\r\nhost: shop.test\r\nconnection: close\r\n\r\n"
+        );
+        stream.write_all(requests.as_bytes()).await.unwrap();
+        stream.read_to_string(&mut responses).await.unwrap();
+        assert!(!responses.starts_with("HTTP/1.1 200") && responses.contains(&answer_start), "{responses}");
+    }
+    let (mut sender, connection) =
+        h2::client::handshake(TcpStream::connect(&balancer).await.unwrap()).await.unwrap();
+    common::task::spawn(connection);
+    let request = hyper::Request::get(format!("http://shop.test{path}")).body(()).unwrap();
+    let (response, _) = sender.send_request(request, true).unwrap();
+    let body = response.await.unwrap().into_body().data().await.unwrap().unwrap();
+    assert!(body.starts_with(answer_start.as_bytes()), "{body:?}");
 }
 
 /// Another node finishes the order of one that sleeps. Neither that node's return nor a repeated command orders again.

@@ -41,12 +41,17 @@ impl VisitorCertificate {
         let chain = chain.map_err(|error| unreadable(error, "certificate"))?;
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| unreadable(error, "private key"))?;
         let leaf = chain.first().ok_or("the chain has no certificate")?;
-        let validity = parse_validity(leaf).ok_or("the certificate is malformed")?;
-        let names: Vec<String> = EndEntityCert::try_from(leaf)
-            .map_err(|error| format!("the certificate is malformed or unsupported: {error}"))?
-            .valid_dns_names()
-            .map(str::to_ascii_lowercase)
-            .collect();
+        let mut validity = parse_validity(leaf).ok_or("the certificate is malformed")?;
+        let leaf = EndEntityCert::try_from(leaf)
+            .map_err(|error| format!("the certificate is malformed or unsupported: {error}"))?;
+        // Higher certificates may be cross-signed roots, whose expiry harms no client that has the root itself.
+        let issuers = chain
+            .iter()
+            .filter(|der| EndEntityCert::try_from(*der).is_ok_and(|it| it.subject() == leaf.issuer()));
+        if let Some(expires) = issuers.filter_map(parse_validity).map(|it| it.expires).max() {
+            validity.expires = validity.expires.min(expires);
+        }
+        let names: Vec<String> = leaf.valid_dns_names().map(str::to_ascii_lowercase).collect();
         if names.is_empty() {
             return Err("the first certificate has no DNS name in its subjectAltName".to_owned());
         }
@@ -67,7 +72,7 @@ impl VisitorCertificate {
         self.validity.not_before
     }
 
-    /// The end of the leaf's validity, in Unix seconds.
+    /// When the leaf or its issuer in the chain expires, in Unix seconds.
     pub fn expires(&self) -> i64 {
         self.validity.expires
     }

@@ -35,7 +35,9 @@ impl ValidatedPem {
         let chain = certificates.concat();
         let leaf = VisitorCertificate::from_pem(chain.as_bytes(), key.as_bytes())?;
         match [leaf.not_before(), leaf.expires()].map(seconds_to_ms) {
-            [_, end] if end < now_ms => Err(format!("the certificate expired at {}", format_time(Some(end)))),
+            [_, end] if end < now_ms => {
+                Err(format!("the certificate or its issuer expired at {}", format_time(Some(end))))
+            }
             [start, _] if start > now_ms + CLOCK_SKEW_MS_MAX => {
                 Err(format!("the certificate is not valid before {}", format_time(Some(start))))
             }

@@ -333,6 +333,12 @@ async fn handle_request(
     request: Request<Incoming>,
 ) -> Response {
     let (mut head, body) = request.into_parts();
+    // The authority has no token, and uses a name that no certificate has yet.
+    if let Some(lookup) = host.look_up_acme_challenge(head.method.as_str(), head.uri.path())
+        && let Some(answer) = lookup.await
+    {
+        return answer.into_response();
+    }
     if !matches!(state.checks, RequestChecks::Service { .. })
         && let Some(guard) = host.request_guard()
         && let Err(why) = guard(&head).await

@@ -296,7 +296,6 @@ impl Listener {
                 protocol: self.wire_protocol,
                 is_for_visitors: self.wire_protocol.is_http() && self.auth_method == AuthMethod::Never,
                 proxy_parser: self.proxy_parser.clone(),
-                acme_responder: host.shared(),
             }),
             refusals: PortRefusals { log: host.refusals().clone(), service: host.name() },
         };

@@ -3,7 +3,8 @@
 //! ```text
 //!   PROXY header ─▶ ACME challenge ─▶ redirect to HTTPS ─▶ TLS, by the port's mode ─▶ service
 //! ```
-//! It reads only where the client must speak first, so a protocol in which the server greets is never delayed.
+//! It reads only where the client must speak first, so a protocol in which the server greets is never delayed. It answers a
+//! challenge only where plaintext does not reach the service; each HTTP server checks its own requests.
 
 use crate::connection::Socket;
 use crate::host::Host;
@@ -19,13 +20,16 @@ use tls::{ClientPortPolicy, MaybeTlsStream, TlsMode, VisitorCertificates, https_
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-/// How a request for an HTTP-01 challenge starts (RFC 8555, section 8.3).
-const ACME_REQUEST_START: &[u8] = b"GET /.well-known/acme-challenge/";
+/// How the path of an HTTP-01 challenge starts (RFC 8555, section 8.3).
+const ACME_PATH_PREFIX: &str = "/.well-known/acme-challenge/";
 const ACME_TOKEN_BYTES_MAX: usize = 256;
 
 /// The most of a request's head that is read for a redirect or a challenge.
 const PEEKED_HEAD_BYTES_MAX: usize = 16 << 10;
 const PEEK_BYTES: usize = 512;
+
+/// The first byte of a TLS connection.
+const TLS_HANDSHAKE: u8 = 0x16;
 
 /// How long a visitor of a starting node waits for its certificates, before it gets the node's.
 const CERTIFICATE_LOAD_TIMEOUT: Duration = Duration::from_secs(5);
@@ -93,6 +97,18 @@ impl Host {
     pub fn set_acme_responder(&self, responder: AcmeResponder) {
         self.shared::<OnceLock<AcmeResponder>>().get_or_init(|| responder);
     }
+
+    /// If a request asks for an ACME challenge, the lookup of its answer. That yields `None` for a token of another ACME client,
+    /// whose request is served like any other. A listener with its own HTTP server calls this for each request.
+    pub fn look_up_acme_challenge(
+        &self,
+        method: &str,
+        target: &str,
+    ) -> Option<BoxFuture<'static, Option<String>>> {
+        let token =
+            target.strip_prefix(ACME_PATH_PREFIX).filter(|token| method == "GET" && is_acme_token(token))?;
+        self.shared::<OnceLock<AcmeResponder>>().get().map(|respond| respond(token.to_owned()))
+    }
 }
 
 /// Prepares the connections of one port.
@@ -104,7 +120,6 @@ pub(crate) struct PortAcceptor {
     /// Whether the port serves web sites, and so takes no tokens.
     pub(crate) is_for_visitors: bool,
     pub(crate) proxy_parser: Option<ProxyHeaderParser>,
-    pub(crate) acme_responder: Arc<OnceLock<AcmeResponder>>,
 }
 
 /// A new connection, and the bytes read from it that nothing has consumed.
@@ -122,6 +137,9 @@ impl PortAcceptor {
     ) -> io::Result<Option<(Socket, Option<SocketAddr>)>> {
         let (mut socket, tls) = (PeekedSocket { stream, bytes: Vec::new() }, self.host.tls());
         let client = self.read_proxy_header(&mut socket, peer).await?;
+        if self.protocol.is_http() && socket.bytes.is_empty() {
+            socket.read_more().await?;
+        }
         let response = match self.answer_challenge(&mut socket).await? {
             None if self.mode == Some(ListenerTlsMode::Redirect) => Some(self.redirect(&mut socket).await?),
             response => response,
@@ -133,7 +151,7 @@ impl PortAcceptor {
             Box::pin(close_gracefully(plain)).await;
             return Ok(None);
         }
-        if self.tls_mode() == TlsMode::Required
+        if (self.tls_mode() == TlsMode::Required || bytes.first() == Some(&TLS_HANDSHAKE))
             && (self.is_for_visitors || self.mode.is_some())
             && timeout(CERTIFICATE_LOAD_TIMEOUT, tls.visitor_certificates().loaded()).await.is_err()
         {
@@ -183,20 +201,23 @@ impl PortAcceptor {
     }
 
     async fn answer_challenge(&self, socket: &mut PeekedSocket) -> io::Result<Option<String>> {
-        let (true, Some(respond)) = (self.protocol.is_http(), self.acme_responder.get()) else {
+        let refuses_plaintext =
+            self.tls_mode() == TlsMode::Required || self.mode == Some(ListenerTlsMode::Redirect);
+        if !(self.protocol.is_http() && refuses_plaintext) {
             return Ok(None);
-        };
-        while ACME_REQUEST_START.starts_with(&socket.bytes) {
+        }
+        let start = [b"GET ".as_slice(), ACME_PATH_PREFIX.as_bytes()].concat();
+        while start.starts_with(&socket.bytes) {
             socket.read_more().await?;
         }
-        if !socket.bytes.starts_with(ACME_REQUEST_START) {
+        if !socket.bytes.starts_with(&start) {
             return Ok(None);
         }
         socket.read_head().await?;
-        let Some(token) = parse_acme_token(&socket.bytes[ACME_REQUEST_START.len()..]) else {
-            return Ok(None);
-        };
-        Ok(respond(token).await.map(|authorization| text_response("200 OK", &authorization)))
+        let head = String::from_utf8_lossy(&socket.bytes);
+        let target = head.split(' ').nth(1).unwrap_or_default();
+        let Some(lookup) = self.host.look_up_acme_challenge("GET", target) else { return Ok(None) };
+        Ok(lookup.await.map(|authorization| text_response("200 OK", &authorization)))
     }
 
     async fn redirect(&self, socket: &mut PeekedSocket) -> io::Result<String> {
@@ -242,11 +263,10 @@ fn has_empty_line(bytes: &[u8]) -> bool {
     bytes.windows(3).any(|window| window == b"\n\r\n" || window.ends_with(b"\n\n"))
 }
 
-/// The base64url token with which the rest of a request line starts.
-fn parse_acme_token(rest: &[u8]) -> Option<String> {
-    let end = rest.iter().position(|byte| !(byte.is_ascii_alphanumeric() || b"-_".contains(byte)))?;
-    let is_token = (1..=ACME_TOKEN_BYTES_MAX).contains(&end) && rest[end] == b' ';
-    is_token.then(|| String::from_utf8_lossy(&rest[..end]).into_owned())
+/// A token is base64url.
+fn is_acme_token(text: &str) -> bool {
+    (1..=ACME_TOKEN_BYTES_MAX).contains(&text.len())
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
 }
 
 fn text_response(status: &str, body: &str) -> String {

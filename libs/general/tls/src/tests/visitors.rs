@@ -67,3 +67,34 @@ async fn the_name_chooses_the_certificate() {
     assert_eq!(visit(&secure, PUBLIC_PORT, "node", &own).await, "h2");
     assert!(load(&CertificateFiles { key: own.key, ..public }).unwrap_err().contains("does not match"));
 }
+
+/// The names that a node accepts follow its reloaded certificate.
+#[test]
+fn names_follow_a_reload() {
+    let folder = tempfile::tempdir().unwrap();
+    let authority = create_authority(folder.path(), "cluster");
+    let [old, new] =
+        ["old.test", "new.test"].map(|name| issue_certificate(folder.path(), &authority, &[name], GOOD));
+    let tls = Tls::new(TlsMode::Required, old.clone()).unwrap();
+    assert!(tls.covers_host("old.test") && !tls.covers_host("new.test"));
+    fs::copy(new.certificate, old.certificate).unwrap();
+    fs::copy(new.key, old.key).unwrap();
+    assert_eq!(tls.refresh(), Ok(true));
+    assert!(tls.covers_host("new.test") && !tls.covers_host("old.test"));
+}
+
+/// A certificate expires with the last certificate of its issuer, but not with a cross-signed root.
+#[test]
+fn the_issuer_limits_the_expiry() {
+    let folder = tempfile::tempdir().unwrap();
+    let files = create_identity_valid_for(folder.path(), "issuer", (2000, 2040));
+    let mut chain = fs::read_to_string(&files.certificate).unwrap();
+    for (name, year, expected) in [("root", 2001, 2040), ("issuer", 2030, 2030), ("issuer", 2045, 2040)] {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        params.not_after = date_time_ymd(year, 1, 1);
+        chain.push_str(&params.self_signed(&KeyPair::generate().unwrap()).unwrap().pem());
+        fs::write(&files.certificate, &chain).unwrap();
+        assert_eq!(load(&files).unwrap().expires(), date_time_ymd(expected, 1, 1).unix_timestamp());
+    }
+}
