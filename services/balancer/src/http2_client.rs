@@ -39,6 +39,7 @@ pub(crate) async fn serve_connection(
     connection: Connection,
     caller: ClientInfo,
 ) -> Result<(), Failure> {
+    let idle_timeout = connection.idle_timeout();
     let handshake = Builder::new()
         .max_concurrent_streams(STREAMS_MAX)
         .initial_window_size(balancer.backlog.window_bytes)
@@ -66,6 +67,11 @@ pub(crate) async fn serve_connection(
             accepted = connection.accept() => {
                 let Some((request, stream)) = accepted.transpose()? else { return Ok(()) };
                 streams.spawn_boxed(serve_stream(balancer.clone(), caller.clone(), request, stream));
+            }
+            // Answered pings keep the socket's own timeout from ending the connection of a browser that has left the site.
+            () = sleep(idle_timeout), if streams.is_empty() && !is_stopping => {
+                is_stopping = true;
+                connection.graceful_shutdown();
             }
             () = &mut silence => return Err("the client does not answer pings".into()),
         }

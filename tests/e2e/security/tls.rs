@@ -272,3 +272,19 @@ async fn ports_have_their_own_modes_and_names() {
         until(words, async || node.log().contains(words)).await;
     }
 }
+
+/// Browsers keep HTTP/2 connections alive with pings, which must not hold a slot of the port for ever.
+#[tokio::test(flavor = "multi_thread")]
+async fn idle_http2_visitors_are_disconnected() {
+    let mut cluster = Cluster::prepare(&one_node());
+    let node = cluster.node(1);
+    let address = node.enable("balancer");
+    node.set("services.balancer.idle_timeout_ms=1000");
+    node.start_and_wait().await;
+    let (_sender, mut connection) =
+        h2::client::handshake(TcpStream::connect(&address).await.unwrap()).await.unwrap();
+    let mut pings = connection.ping_pong().unwrap();
+    common::task::spawn(connection);
+    let pinging = async { while pings.ping(h2::Ping::opaque()).await.is_ok() {} };
+    tokio::time::timeout(tests::TEST_TIMEOUT, pinging).await.expect("the balancer ends the connection");
+}
