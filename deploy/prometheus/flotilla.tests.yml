@@ -131,3 +131,22 @@ tests:
         eval_time: 15m
         exp_samples:
           - { labels: '{alertname="FlotillaBackupOverdue",job="late"}', value: 1 }
+
+  - name: visitor certificates alert once per cluster, and not for an order that a retry completes
+    interval: 1m
+    input_series:
+      - { series: 'flotilla_certificates_failing{job="broken",instance="n1"}', values: 1+0x40 }
+      - { series: 'flotilla_certificates_failing{job="broken",instance="n2"}', values: 1+0x40 }
+      - { series: 'flotilla_certificates_expiring{job="broken",instance="n1"}', values: 1+0x40 }
+      - { series: 'flotilla_certificates_unusable{job="broken",instance="n1"}', values: 1+0x40 }
+      - { series: 'flotilla_certificates_unusable{job="broken",instance="n2"}', values: 0+0x40 }
+      - { series: 'flotilla_certificates_failing{job="retried",instance="n1"}', values: 0+0x20 1+0x15 0+0x3 }
+      - { series: 'flotilla_certificates_expiring{job="retried",instance="n1"}', values: 0+0x40 }
+      - { series: 'flotilla_certificates_unusable{job="retried",instance="n1"}', values: 0+0x40 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 35m
+        exp_samples:
+          - { labels: '{alertname="FlotillaVisitorCertificateOrderFails",job="broken"}', value: 1 }
+          - { labels: '{alertname="FlotillaVisitorCertificateExpires",job="broken"}', value: 1 }
+          - { labels: '{alertname="FlotillaVisitorCertificateUnusable",job="broken"}', value: 1 }

@@ -122,6 +122,12 @@ async fn the_upgrade_loses_nothing() {
         let has_value_files = || installation.cluster.directory().join("n1/values").exists();
         assert!(!has_value_files(), "the previous release could not open the directory");
     }
+    if installation.format_level().await < 5 {
+        let directory = format!("--directory=https://{}", installation.next_address_of("kafka"));
+        let refused =
+            installation.try_command(&["cert", "order", "shop.test", "--agree-terms", &directory]).await;
+        assert!(refused.all_text().contains("need a finished upgrade"), "{}", refused.all_text());
+    }
     installation.command(&["upgrade", "finish"]).await;
     kafka::await_cluster_id(&installation).await;
     ledger.verify_and_write(&installation, "finishing the upgrade").await;

@@ -162,8 +162,13 @@ impl CertificateLoader<'_> {
         }
     }
 
-    /// Returns `false` if the signing key is missing, which a restore may still bring.
+    /// Returns `false` if the signing key is missing, which a restore may still bring, or if the space may still appear.
     async fn load(&mut self) -> Result<bool, Failure> {
+        if !self.mirror.records.is_known() && self.client.is_space_unknown_locally() {
+            // Most likely there are no certificates, so no visitor waits. But the node may not have heard from the controller yet.
+            self.host.visitor_certificates().replace(Vec::new());
+            return Ok(false);
+        }
         let all = self.read_issued().await?;
         if !all.is_empty() {
             (self.key_loader)(false).await?;
@@ -190,7 +195,7 @@ impl CertificateLoader<'_> {
         let mut all = Vec::new();
         if self.mirror.records.is_known() {
             self.mirror.records.each(RECORDS, |_, entry| all.extend(entry.value.issued.clone()));
-        } else if !self.client.is_space_unknown_locally() {
+        } else {
             let any_replica = self.client.with_consistency(Consistency::Stale { lag_ms_max: None });
             let records = timeout(RETRY_INTERVAL, scan_prefix(&any_replica, RECORDS)).await??;
             all.extend(
