@@ -19,7 +19,7 @@ pub struct Config {
     /// The nodes to contact first, as `host:port` or `http://host:port`; at least one. The client discovers the rest.
     /// Default: none.
     pub seeds: Vec<String>,
-    /// Whether to keep trying until the deadline when every seed refuses the connection, so that a program can start before
+    /// Whether to keep trying until the deadline when every seed refuses the connection or the request, so that a program can start before
     /// its cluster. Default true. Set it to false to fail fast, as in a command-line tool.
     pub awaits_seeds: bool,
     /// Total time limit of a call, including retries. Default 10 s, at most [`DEADLINE_MAX`]. Lower it if late replies are

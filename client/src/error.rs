@@ -88,7 +88,7 @@ impl Error {
     #[doc(hidden)]
     pub fn explanation(&self) -> String {
         match self {
-            Self::Rejected { message, .. } => strip_status(message).to_owned(),
+            Self::Rejected { message, .. } => strip_status(message),
             _ => self.to_string(),
         }
     }
@@ -135,9 +135,9 @@ pub(crate) fn strip_labels(message: &str) -> String {
     Vec::from_iter(message.split(": ").filter(|part| !part.is_empty() && !is_label(part))).join(": ")
 }
 
-/// A rejection's message without the HTTP status at its start, which is there for programs.
-fn strip_status(message: &str) -> &str {
-    message.split_once(": ").filter(|(first, _)| is_status(first)).map_or(message, |(_, rest)| rest)
+/// A rejection's message without the HTTP status, which is there for programs.
+fn strip_status(message: &str) -> String {
+    Vec::from_iter(message.split(": ").filter(|part| !is_status(part))).join(": ")
 }
 
 fn is_status(text: &str) -> bool {

@@ -355,5 +355,6 @@ mod tests {
         );
         let denied = AttemptFailure::from_local_rejection(proto::Error::new(Code::Forbidden, "read only"));
         assert_eq!(denied.into_error().to_string(), "forbidden: read only");
+        assert_eq!(Error::rejected(Code::Forbidden, "a:1: status 403: no").explanation(), "a:1: no");
     }
 }
