@@ -4,6 +4,7 @@ mod environment;
 mod profile;
 
 use crate::commands::kv::{ask_confirmation, require_terminal};
+use crate::commands::token::finish_rotation_call;
 use access::ServiceScope;
 use applications::{
     Application, ApplicationAdmin, ApplicationChange, ApplicationState, parse_application_name,
@@ -59,7 +60,9 @@ enum AppCommand {
     #[command(after_long_help = "Example:\n  flotilla app edit billing --add-scope topics:read:shop.orders")]
     Edit(AppEditArgs),
     /// Give an application a new secret, and write it to its profile
-    #[command(after_long_help = "Example:\n  flotilla app rotate shop --keep 1h")]
+    #[command(
+        after_long_help = "Examples:\n  flotilla app rotate shop --keep 1h\n  flotilla app rotate shop --finish"
+    )]
     Rotate {
         /// The application's name
         #[arg(value_parser = parse_application_name)]
@@ -67,6 +70,9 @@ enum AppCommand {
         /// How long the old secret stays valid, while you restart the programs: 10m, 1h
         #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "0")]
         keep: Duration,
+        /// Issue no secret, and end all but the one in the profile
+        #[arg(long, conflicts_with = "keep")]
+        finish: bool,
     },
     /// Revoke an application's token and remove its routes; its data stays
     #[command(after_long_help = "Example:\n  flotilla app delete shop --yes")]
@@ -171,7 +177,8 @@ pub(crate) async fn run(AppArgs { nodes, output, command }: AppArgs) -> Result<(
         AppCommand::List => list(client).await?,
         AppCommand::Show { name } => describe(ApplicationAdmin::new(client, &name)?, None).await?,
         AppCommand::Edit(args) => edit(client, args).await?,
-        AppCommand::Rotate { name, keep } => rotate(client, &nodes, &name, keep).await?,
+        AppCommand::Rotate { name, finish: true, .. } => finish_rotation(client, &nodes, &name).await?,
+        AppCommand::Rotate { name, keep, finish: false } => rotate(client, &nodes, &name, keep).await?,
         AppCommand::Delete { name, yes } => delete(client, &nodes, &name, yes).await?,
         AppCommand::Env(args) => return environment::print_variables(client, args, output).await,
     };
@@ -244,6 +251,17 @@ async fn rotate(
         "The new secret of {name} is in {file}\nThe old one {ending}: copy the profile to the application's machines, and restart its programs.\n"
     );
     Ok(AppReport { text, json: json!({"name": name, "profile": file}) })
+}
+
+async fn finish_rotation(client: &Client, nodes: &NodesFlag, name: &str) -> Result<AppReport, Failure> {
+    ApplicationAdmin::new(client, name)?.record().await?;
+    let token = ApplicationProfile::new(client, nodes, name)?.stored_token()?.ok_or_else(|| {
+        Failure::Failed(format!(
+            "this machine has no profile of {name}: if its programs have the latest secret, run `flotilla token rotate {name} --finish`"
+        ))
+    })?;
+    finish_rotation_call(name, Some(&token)).if_unknown("repeat the command").send(client).await?;
+    Ok(AppReport { text: format!("The old secrets of {name} have ended.\n"), json: json!({"name": name}) })
 }
 
 async fn delete(client: &Client, nodes: &NodesFlag, name: &str, yes: bool) -> Result<AppReport, Failure> {

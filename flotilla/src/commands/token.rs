@@ -6,7 +6,7 @@ mod rights;
 use crate::commands::admin::{self, AdminCommandArgs, AdminConnectionArgs, EXIT_CODES};
 use crate::commands::profile;
 use crate::ownership::print_required_owner;
-use access::{Grant, NODE_PREFIX, RESOURCE_SCOPES, TokenReach, is_token_name};
+use access::{Grant, NODE_PREFIX, RESOURCE_SCOPES, Token, TokenReach, is_token_name};
 use clap::Subcommand;
 use kvserver::service::{
     AuditEntryJson, AuditLogJson, IssuedCredentialsJson, IssuedTokenJson, S3KeyJson, TokenJson,
@@ -18,6 +18,7 @@ use rights::{EditTokenArgs, TokenRightsArgs};
 use serde_json::json;
 use service_cli::arguments::{parse_duration, to_millis};
 use service_cli::atomic_file::{AtomicFile, SECRET};
+use service_cli::credentials::process_token;
 use service_cli::terminal::{self, print_text};
 use service_cli::{Failure, RouteCall};
 use std::io;
@@ -96,6 +97,9 @@ pub(crate) enum TokenCommand {
         /// How long the old secret and its chosen logins stay valid: 10m, 1h
         #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "0")]
         keep: Duration,
+        /// Issue no secret, and end the old ones that --keep has kept
+        #[arg(long, conflicts_with_all = ["keep", "lasts", "s3", "s3_key_from", "kafka_login_from", "to"])]
+        finish: bool,
         /// How long the new secret is valid, 0 for ever; by default the old one's lifetime, counted from now
         #[arg(long, value_name = "TIME", value_parser = parse_duration)]
         lasts: Option<Duration>,
@@ -201,7 +205,11 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
         TokenCommand::Show { name } => show_token(&admin, &name).await,
         TokenCommand::Delete(args) => delete_token(&admin, args).await,
         TokenCommand::Revoke(args) => delete_token(&admin, args).await.map_err(Failure::missing_as_failed),
-        TokenCommand::Rotate { name, keep, lasts, s3, logins, goal } => {
+        TokenCommand::Rotate { name, finish: true, .. } => {
+            let call = finish_rotation_call(&name, process_token());
+            admin::request_and_confirm(&admin, call, &format!("the old secrets of {name} have ended")).await
+        }
+        TokenCommand::Rotate { name, keep, finish: false, lasts, s3, logins, goal } => {
             let logins = logins.read(&admin).await?.as_ref().map(ToString::to_string).unwrap_or_default();
             let asking = RouteCall::post(format!("/v1/tokens/{name}/rotate"), logins)
                 .with_param("keep", to_millis(keep));
@@ -225,6 +233,15 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
                 }
             }
         }
+    }
+}
+
+/// Ends the old secrets of the token `name`. The node refuses if `held` is one of them.
+pub(crate) fn finish_rotation_call(name: &str, held: Option<&str>) -> RouteCall {
+    let call = RouteCall::post(format!("/v1/tokens/{name}/finish-rotation"), "").reporting_missing();
+    match held.and_then(|held| held.parse::<Token>().ok()).filter(|held| held.name() == name) {
+        Some(held) => call.with_param("latest", json!(held.digest()).as_str().expect("a digest is text")),
+        None => call,
     }
 }
 

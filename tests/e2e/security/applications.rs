@@ -139,12 +139,34 @@ async fn applications_are_isolated_from_creation_to_deletion() {
     admin.json("app edit shop-x --add-scope files:read:shop").await;
     until("the scope applies", async || statuses(&other, reads).await == "200 403 403 403").await;
 
+    // As if `app rotate` had died before it wrote the profile.
+    let lost = admin.json("token rotate shop --keep 1h").await["token"].take();
+    let lost = format!("{own}\nFLOTILLA_TOKEN={lost}\n");
+    admin.run("app rotate shop --finish").await.expect(1, &["not the one that you hold"]);
     admin.json("app rotate shop --keep 1h").await;
     let rotated = admin.env("shop", "dotenv").await.text();
     assert_ne!(rotated, own);
     for dotenv in [&own, &rotated] {
         assert_eq!(statuses(dotenv, reads).await, "200 200 200 200");
     }
+
+    let read_key = "api spaces/app.shop/kv/a";
+    assert_eq!(statuses(&lost, read_key).await, "200");
+    admin.json("app rotate shop --finish").await;
+    for dotenv in [&own, &lost] {
+        until("the old secret has ended", async || statuses(dotenv, read_key).await == "401").await;
+    }
+    assert_eq!(statuses(&rotated, reads).await, "200 200 200 200");
+    // An admin cannot end the secret with which it asks.
+    admin.json("token rotate first --keep 1h").await;
+    admin.run("token rotate first --finish").await.expect(1, &["not the one that you hold"]);
+
+    let own_scope = format!("redis:write:{}", created[1]["redis_database"]);
+    admin.json(&format!("app edit shop-x --remove-scope {own_scope} --add-scope redis:write:9")).await;
+    until("the variables follow the scope", async || {
+        admin.env("shop-x", "dotenv").await.text().contains("/9?")
+    })
+    .await;
 
     let deleted = admin.run("app delete shop --yes").await.expect(0, &[]).text();
     for data in
@@ -157,6 +179,37 @@ async fn applications_are_isolated_from_creation_to_deletion() {
     admin.json("app create shop --adopt").await;
     assert_eq!(admin.redis("shop").await.call("GET session").await, "1");
     assert_eq!(statuses(&rotated, "api spaces/app.shop/kv/a").await, "401");
+}
+
+/// A new application inherits no setting of its Redis database, and takes over no token that a restore has left under its name.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_application_inherits_no_settings_or_tokens() {
+    let mut dev = DevCluster::start(&["--nodes", "1", "--only", "redis"]).await;
+    let admin = AdminMachine { cli: dev.cli(1), flags: String::new(), home: ScratchDir::new() };
+    admin.json("app create cache").await;
+    assert_eq!(admin.redis("cache").await.call("CONFIG SET maxmemory-policy allkeys-lru").await, "+OK");
+    for database in 2..=15 {
+        admin.json(&format!("space create redis.{database}")).await;
+    }
+    admin.run("app create queue").await.expect(1, &["all 15 Redis databases", "--no-redis"]);
+    admin.run("app show queue").await.expect(3, &[]);
+    admin.json("app delete cache --yes").await;
+    // The database may have no space yet.
+    admin.run("space delete redis.1 --yes").await;
+    until("the database is free", async || admin.run("app create queue").await.status.success()).await;
+    until("the policy is reset", async || {
+        admin.redis("queue").await.call("CONFIG GET maxmemory-policy").await == "maxmemory-policy noeviction"
+    })
+    .await;
+
+    admin.json("token edit queue --role write").await;
+    admin.run("app rotate queue").await.expect(1, &["a role instead of scopes"]);
+    admin.run("token delete queue").await.expect(0, &[]);
+    dev.api(1).call("PUT /v1/spaces/access/kv/%7Btokens%7Dinactive%2Fqueue", json!({})).await;
+    admin.run("app create queue").await.expect(1, &["resume tokens"]);
+    admin.run("token delete queue").await.expect(0, &[]);
+    admin.json("app create queue").await;
+    dev.stop("TERM").await;
 }
 
 /// Without tokens and with one service, repeating a creation finishes it, and then leaves the secret alone.

@@ -48,6 +48,10 @@ impl ApplicationProfile {
             .map_err(|failure| Failure::Failed(format!("{failure}; repeat the command")))
     }
 
+    pub(super) fn stored_token(&self) -> Result<Option<String>, Failure> {
+        Ok(profile_store().find(&self.0.name)?.and_then(|stored| stored.token))
+    }
+
     pub(super) fn delete(self) -> Result<(), Failure> {
         if self.exists()? { profile_store().delete(&self.0.name) } else { Ok(()) }
     }

@@ -16,8 +16,8 @@ use crate::service::{
 };
 use crate::tokens::{IssuedToken, NAME_USED, NO_SUCH_TOKEN, RecoveryKey, StoredAuditEntry, TokenStore};
 use access::{
-    Authenticator, Caller, Grant, NODE_PREFIX, S3Key, SealedLogin, SigningKey, TokenMode, TokenRecord,
-    TokenRights, is_token_name, redact_audit_entry,
+    Authenticator, Caller, Digest, Grant, NODE_PREFIX, S3Key, SealedLogin, SigningKey, TokenMode,
+    TokenRecord, TokenRights, is_token_name, redact_audit_entry,
 };
 use common::btree::CollectBTree;
 use futures_util::FutureExt;
@@ -79,6 +79,12 @@ pub(super) fn routes() -> Vec<Route> {
                 .with_responses(&[created, NO_TOKEN])
                 .with_responses(GROUP_ERRORS),
         ),
+        Route::new(POST, "/v1/tokens/{name}/finish-rotation", Cluster(Right::Admin), limited_handler(finish_rotation)).with_doc(
+            RouteDoc::new("finishTokenRotation", "End a token's old secrets early")
+                .with_parameters(&[NAME, LATEST, TIMEOUT])
+                .with_responses(&[ResponseDoc::new(204, "All nodes reject the old secrets shortly."), NO_TOKEN])
+                .with_responses(GROUP_ERRORS),
+        ),
         Route::new(POST, "/v1/tokens/{name}/edit", Cluster(Right::Admin), limited_handler(edit_token)).with_doc(
             RouteDoc::new("editToken", "Change a token's rights")
                 .with_details("Its secrets stay valid. All nodes close its open connections and streams shortly.")
@@ -124,6 +130,12 @@ const LASTS: ParameterDoc = ParameterDoc::optional_query(
     "lasts",
     "For how many milliseconds the new secret is good, 0 for ever; for as long as the old one was issued for, by default.",
     || json::integer_schema(0..=u64::MAX),
+);
+
+const LATEST: ParameterDoc = ParameterDoc::optional_query(
+    "latest",
+    "Refuse unless this is the SHA-256 digest of the bytes of the latest secret, which alone stays valid.",
+    || json!({"type": "string", "pattern": "^[0-9a-f]{64}$"}),
 );
 
 const S3: ParameterDoc = ParameterDoc::optional_query(
@@ -223,6 +235,17 @@ async fn rotate_token(mut context: RequestContext<'_>) -> Result<Response, Probl
     let chosen = logins.seal(&context, &store, deadline).await?;
     let made = store.rotate(name, keeps, lasts, &chosen, deadline).await.map_err(map_token_not_found)?;
     Ok(new_token_response(&context, made, signing_key).await)
+}
+
+async fn finish_rotation(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let (store, deadline) = authorized_token_store(&context)?;
+    let (name, query) = (context.path_parameter("name"), context.parse_query()?);
+    check_token_name(name)?;
+    let latest: Option<Digest> =
+        serde_json::from_value(json!(query.param_bytes("latest").map(String::from_utf8_lossy)))
+            .map_err(|error| Problem::bad_request(format!("query parameter latest: {error}")))?;
+    store.finish_rotation(name, latest, deadline).await.map_err(map_token_not_found)?;
+    Ok(response::empty_response(StatusCode::NO_CONTENT))
 }
 
 async fn edit_token(mut context: RequestContext<'_>) -> Result<Response, Problem> {

@@ -260,6 +260,34 @@ impl TokenStore {
         }
     }
 
+    /// Ends all secrets but the latest. That must be `expected`, if given: the reply to a later rotation may have been lost.
+    pub(crate) async fn finish_rotation(
+        &self,
+        name: &str,
+        expected: Option<Digest>,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        loop {
+            let (mut stored, unchanged) = self.read_token_record(name, deadline).await?;
+            let refusal = |why: &str| {
+                Error::new(
+                    Code::BadRequest,
+                    format!("the latest secret of {name} {why}: rotate again, with --keep"),
+                )
+            };
+            let latest = stored.record.secrets.pop().filter(|it| it.is_good(self.majority_wall_clock_ms()));
+            let latest = latest.ok_or_else(|| refusal("has expired"))?;
+            if expected.is_some_and(|digest| digest != latest.sha256) {
+                return Err(refusal("is not the one that you hold"));
+            }
+            stored.record.secrets = vec![latest];
+            let conditions = vec![(token_key(name), KeyCondition::Is(unchanged))];
+            if self.replace_record(name, &stored, conditions, deadline).await? {
+                return Ok(());
+            }
+        }
+    }
+
     /// Fails if this is the last token that can create others.
     pub(crate) async fn check_not_last_admin(&self, name: &str, deadline: Instant) -> Result<(), Error> {
         let records = self.list(deadline).await?.into_iter().map(|(name, stored)| (name, stored.record));

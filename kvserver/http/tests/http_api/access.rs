@@ -1,6 +1,7 @@
 //! Authorization on every route.
 
 use crate::Stand;
+use crate::fake::Entry;
 use crate::wire::{Answer, patiently};
 use ::access::{Authenticator, Grant, Role, SECRET_BYTES, StoredSecret, Token, TokenMode, TokenRecord};
 use axum::Router;
@@ -382,6 +383,8 @@ async fn anonymous_callers_cannot_manage_tokens() {
         ("PUT /v1/spaces/access/kv/%7Btokens%7D%2Fx", 401),
         ("POST /v1/tokens", 401),
         ("POST /v1/tokens/app/rotate", 401),
+        ("POST /v1/tokens/app/finish-rotation", 401),
+        ("POST /v1/tokens/app/edit", 401),
         ("DELETE /v1/tokens/app", 401),
     ] {
         assert_eq!(stand.ask(line, &json, b"{}").await.status, status, "{line}");
@@ -410,6 +413,52 @@ async fn a_new_secret_lasts_as_the_old_one() {
     ] {
         assert_eq!(made(&format!("POST /v1/tokens/ci/rotate{query}"), "").await, lasts, "{query}");
     }
+}
+
+/// The record of a token whose only secret expires at `until_ms`.
+fn record_json(role: Role, until_ms: Option<u64>) -> Vec<u8> {
+    let secrets = vec![StoredSecret { sha256: token("ci").digest(), until_ms }];
+    serde_json::to_vec(&TokenRecord { grant: Grant::everything(role), secrets, created_ms: 0 }).unwrap()
+}
+
+/// A token is revoked and created again, at the same version, after a rotation has read it. The revoked one must not return.
+#[tokio::test]
+async fn a_rotation_revives_no_revoked_token() {
+    let stand = Stand::asking(authenticator()).await;
+    stand.fake.store(b"{tokens}/ci", record_json(Role::Write, None));
+    let successor = Entry { value: record_json(Role::Read, None).into(), version: 1, revision: 3 };
+    stand.fake.state.lock().unwrap().racing_write = Some(("{tokens}/ci".into(), successor));
+    assert_eq!(stand.ask_as("admin", "POST /v1/tokens/ci/rotate?keep=60000", b"").await.status, 200);
+    let stored: Value = serde_json::from_slice(&stand.fake.value(b"{tokens}/ci").unwrap()).unwrap();
+    assert_eq!(stored["grant"]["role"], "read");
+}
+
+/// Finishing a rotation never leaves a token with only an expired secret.
+#[tokio::test]
+async fn an_expired_secret_finishes_no_rotation() {
+    let stand = Stand::asking(authenticator()).await;
+    for (until_ms, status) in [(Some(0), 400), (None, 204)] {
+        stand.fake.store(b"{tokens}/ci", record_json(Role::Read, until_ms));
+        assert_eq!(stand.ask_as("admin", "POST /v1/tokens/ci/finish-rotation", b"").await.status, status);
+    }
+}
+
+/// At level 4 no token gets scopes, which earlier nodes cannot read, but its role may change.
+#[tokio::test]
+async fn scopes_need_a_finished_upgrade() {
+    let stand = Stand::asking(authenticator()).await;
+    stand.fake.bear();
+    stand.fake.store(b"{tokens}/ci", record_json(Role::Read, None));
+    stand.fake.state.lock().unwrap().level = Some(proto::FormatLevel(4));
+    for (line, body) in [
+        ("POST /v1/tokens", r#"{"name":"shop","scopes":["redis:write:1"]}"#),
+        ("POST /v1/tokens/ci/edit", r#"{"scopes":["redis:write:1"]}"#),
+    ] {
+        let problem = stand.ask_as("admin", line, body.as_bytes()).await.json().to_string();
+        assert!(problem.contains("scopes need a finished upgrade"), "{line}: {problem}");
+    }
+    assert_eq!(stand.fake.value(b"{tokens}/shop"), None);
+    assert_eq!(stand.ask_as("admin", "POST /v1/tokens/ci/edit", br#"{"role":"write"}"#).await.status, 200);
 }
 
 /// Ending the last admin's token must be explicit; other tokens need no confirmation.

@@ -25,8 +25,7 @@ fn route(path: &str) -> String {
         return described;
     }
     if let Some(rest) = path.strip_prefix("/v1/tokens/") {
-        return if rest.ends_with("/rotate") { "/v1/tokens/{name}/rotate" } else { "/v1/tokens/{name}" }
-            .into();
+        return format!("/v1/tokens/{{name}}{}", rest.find('/').map_or("", |at| &rest[at..]));
     }
     if let Some((_, word)) = path.strip_prefix("/v1/cluster/groups/").and_then(|rest| rest.split_once('/')) {
         return format!("/v1/cluster/groups/{{id}}/{word}");
@@ -173,8 +172,12 @@ async fn keep_tokens(stand: &Stand, document: &Value, served: &mut Served) {
         ("POST /v1/tokens", new),
         ("GET /v1/tokens", b""),
         ("POST /v1/tokens/t/rotate", b""),
+        ("POST /v1/tokens/t/finish-rotation", b""),
+        ("POST /v1/tokens/t/edit", br#"{"role":"write"}"#),
         ("DELETE /v1/tokens/t", b""),
         ("POST /v1/tokens/t/rotate", b""),
+        ("POST /v1/tokens/t/finish-rotation", b""),
+        ("POST /v1/tokens/t/edit", br#"{"role":"write"}"#),
         ("DELETE /v1/tokens/t", b""),
         ("GET /v1/audit", b""),
         ("PUT /v1/signing-key", br#"{"recovery_key":"AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA="}"#),
@@ -182,7 +185,9 @@ async fn keep_tokens(stand: &Stand, document: &Value, served: &mut Served) {
         note(document, served, line, &stand.ask(line, &[json], body).await);
         refuse(stand, document, served, (line, &[json], body), [Code::NoLeader]).await;
     }
-    for line in ["POST /v1/tokens", "POST /v1/tokens/t/rotate", "PUT /v1/signing-key"] {
+    for line in
+        ["POST /v1/tokens", "POST /v1/tokens/t/rotate", "POST /v1/tokens/t/edit", "PUT /v1/signing-key"]
+    {
         note(document, served, line, &stand.ask(line, &[GZIP], new).await);
         note(document, served, line, &stand.ask(line, &[json], &vec![b' '; 1 << 20]).await);
         let mut wire = Wire::connect(stand.address).await;

@@ -48,6 +48,8 @@ pub(crate) struct State {
     pub(crate) controller_failure: Option<ExecuteError>,
     /// The cluster's, where it is not the latest.
     pub(crate) level: Option<FormatLevel>,
+    /// What another writer stores right after the next call.
+    pub(crate) racing_write: Option<(Bytes, Entry)>,
     revision: u64,
 }
 
@@ -324,6 +326,9 @@ impl Fake {
             left.map_or_else(|| Err(Error::new(Code::BatchTooLarge, "too much to answer")), |_| answer)
         };
         let answers = call.operations.iter().map(|operation| bounded(state.carry_out(operation))).collect();
+        if let Some((key, entry)) = state.racing_write.take() {
+            state.keys.insert(key, entry);
+        }
         Ok(BatchResults { answers, lag_ms: state.lag_ms, node: NodeId(7) })
     }
 

@@ -9,6 +9,10 @@ use serde::{Deserialize, Serialize};
 /// With the longest name, this is S3's limit of 63 bytes.
 const BUCKET_SUFFIX_BYTES_MAX: usize = 21;
 
+/// The service `files` puts every token's transfers and unnamed uploads into these buckets, and expires the transfers. DNS answers for the
+/// service `consul` with the nodes.
+const NAMES_OF_SHARED_RESOURCES: [&str; 3] = ["transfers", "uploads", "consul"];
+
 /// What the cluster records of an application. It holds no secret.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Application {
@@ -91,7 +95,10 @@ impl Application {
 
 /// Accepts a name that is valid for a token, a bucket and a DNS label.
 pub fn parse_application_name(name: &str) -> Result<String, String> {
-    if name.starts_with(NODE_PREFIX) || [Caller::Anybody.name(), Caller::Nobody.name()].contains(&name) {
+    if name.starts_with(NODE_PREFIX)
+        || NAMES_OF_SHARED_RESOURCES.contains(&name)
+        || [Caller::Anybody.name(), Caller::Nobody.name()].contains(&name)
+    {
         return Err(format!("the cluster reserves this name: {name}"));
     }
     match name.len() >= 3 && is_dashed_words(name) {
@@ -127,7 +134,19 @@ mod tests {
     /// No prefix of one application covers a name of another.
     #[test]
     fn names_never_overlap() {
-        let tried = ["shop", "shop-x", "shopx", "shop-", "shop--x", "shop.x", "shop*", "node-1", "ab"];
+        let tried = [
+            "shop",
+            "shop-x",
+            "shopx",
+            "shop-",
+            "shop--x",
+            "shop.x",
+            "shop*",
+            "node-1",
+            "ab",
+            "transfers",
+            "uploads",
+        ];
         let names = Vec::from_iter(tried.into_iter().filter(|name| parse_application_name(name).is_ok()));
         assert_eq!(names, ["shop", "shop-x", "shopx"]);
         let own = Application::new("shop").initial_scopes();

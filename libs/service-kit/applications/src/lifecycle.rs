@@ -5,7 +5,10 @@ use crate::application::ApplicationState::{Creating, Deleted, Deleting, Ready};
 use crate::application::{Application, ApplicationState, parse_application_name, redis_space};
 use crate::directory::{ApplicationDirectory, REDIS_DATABASES};
 use crate::domains::RouteEdit;
-use crate::resources::{ensure_bucket, ensure_space, existing_data, has_space};
+use crate::resources::{
+    ensure_bucket, ensure_space, existing_data, has_paused_token, has_space, read_redis_settings,
+    reset_redis_settings,
+};
 use crate::settings::{discover, settings_path};
 use access::{APPLICATIONS_SPACE, ServiceScope};
 use client::Client;
@@ -86,6 +89,13 @@ impl<'a> ApplicationAdmin<'a> {
         if upgrade["level"].as_u64() < Some(u64::from(FormatLevel::TOKEN_SCOPES.0)) {
             return Err(Failure::from_error("applications need a finished upgrade, see `flotilla upgrade`"));
         }
+        // A new token would displace it, with the secret that the application's machines hold.
+        if has_paused_token(self.client, self.name).await? {
+            return Err(Failure::Failed(format!(
+                "the restored token {0} is paused: run `flotilla automation resume tokens`, or `flotilla token delete {0}`",
+                self.name
+            )));
+        }
         ensure_space(self.client, APPLICATIONS_SPACE).await?;
         self.apply(change, true).await
     }
@@ -122,6 +132,13 @@ impl<'a> ApplicationAdmin<'a> {
 
     /// Returns a new secret. Earlier ones end after `keep`, at the latest.
     pub async fn rotate(self, keep: Duration) -> Result<String, Failure> {
+        // A restore keeps the cluster's own token of a name. It may be an admin's, which no application's profile must get.
+        if self.scopes().await?.is_some_and(|scopes| scopes.is_empty()) {
+            return Err(Failure::Failed(format!(
+                "the token {0} has a role instead of scopes, so it is no application's: see `flotilla token show {0}`",
+                self.name
+            )));
+        }
         let call = RouteCall::post(self.token_path() + "/rotate", "");
         self.request_secret(call.with_param("keep", keep.as_millis())).await
     }
@@ -179,7 +196,12 @@ impl<'a> ApplicationAdmin<'a> {
             record.domains.retain(|host| !change.removed_domains.contains(host));
             change.added_domains.iter().for_each(|host| push_once(&mut record.domains, host.clone()));
         };
-        self.update(&[Creating, Ready], &record_domains).await?.ok_or_else(|| self.missing())
+        let record = self.update(&[Creating, Ready], &record_domains).await?;
+        if record.is_none() {
+            // A concurrent deletion may have missed them.
+            RouteEdit::RemoveAll.apply(self.client, self.name).await?;
+        }
+        record.ok_or_else(|| self.missing())
     }
 
     /// Stores the record with its buckets and its Redis database.
@@ -200,7 +222,13 @@ impl<'a> ApplicationAdmin<'a> {
                 _ => return Err(self.missing()),
             };
             if change.needs_redis && record.redis_database.is_none() {
-                record.redis_database = Some(self.choose_database(&directory).await?);
+                // Read before the database is found free, so that the reset cannot undo a setting of a newer owner.
+                let settings = read_redis_settings(self.client).await?;
+                let database = self.choose_database(&directory).await?;
+                if !reset_redis_settings(self.client, settings.as_ref(), database).await? {
+                    continue;
+                }
+                record.redis_database = Some(database);
             }
             let prefix = record.bucket_prefix();
             change
@@ -254,9 +282,11 @@ impl<'a> ApplicationAdmin<'a> {
         let scopes = reach.as_object().into_iter().flat_map(|tokens| tokens.values()).flat_map(scopes_of);
         used.extend(scopes.filter_map(|scope| scope.parse::<ServiceScope>().ok()?.redis_database()));
         directory.free_database(&|database| used.contains(&u32::from(database))).ok_or_else(|| {
-            Failure::from_error(
-                "every Redis database has an owner or data: say --no-redis, or free one with `flotilla space delete redis.NUMBER`",
-            )
+            Failure::Failed(format!(
+                "all {} Redis databases for applications have an owner or data: create it with --no-redis, or delete an application \
+                 (`flotilla app list` shows its database) and then its data with `flotilla space delete redis.NUMBER`",
+                REDIS_DATABASES.len()
+            ))
         })
     }
 

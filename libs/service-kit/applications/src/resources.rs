@@ -1,13 +1,18 @@
 //! Finds and creates the spaces and buckets under an application's names.
 
 use crate::application::{Application, redis_space};
-use client::{Client, Code, Error, Range};
+use client::{Client, Code, Error, Range, Value};
 use service_cli::{Failure, RouteCall};
-use service_recipes::missing_space_as_empty;
+use service_recipes::{missing_space_as_empty, to_json};
 
 /// The space and the key prefix of a kind of name. Unlike their routes, the keys can be read while a service is off.
 const BUCKET_KEYS: (&str, &str) = ("flotilla-files", "b/");
 const TOPIC_KEYS: (&str, &str) = ("flotilla-log", "topic/{topics}/");
+
+/// The record of `CONFIG SET`, and its members that have an entry for each database.
+const REDIS_SETTINGS_SPACE: &str = "redis.settings";
+const REDIS_SETTINGS_KEY: &str = "settings";
+const DATABASE_SETTINGS: [&str; 2] = ["policies", "private_events"];
 
 /// A message lists no more buckets or topics.
 const LISTED_MAX: usize = 20;
@@ -38,6 +43,40 @@ pub(crate) async fn ensure_bucket(client: &Client, name: &str) -> Result<(), Err
     match client.post("/v1/s3/buckets", name.to_owned().into()).await {
         Err(Error::NotFound) => Ok(()),
         result => result.map(drop),
+    }
+}
+
+/// Whether a restore or a give-up has brought back a token of this name, which is not valid yet.
+pub(crate) async fn has_paused_token(client: &Client, name: &str) -> Result<bool, Error> {
+    let key = format!("{{tokens}}inactive/{name}");
+    Ok(missing_space_as_empty(client.space(access::SPACE).get(key).await)?.is_some())
+}
+
+pub(crate) async fn read_redis_settings(client: &Client) -> Result<Option<Value>, Error> {
+    missing_space_as_empty(client.space(REDIS_SETTINGS_SPACE).get(REDIS_SETTINGS_KEY).await)
+}
+
+/// Removes a database's eviction policy and events, which outlive its space; `false` if the settings differ from those that were `read`.
+pub(crate) async fn reset_redis_settings(
+    client: &Client,
+    read: Option<&Value>,
+    database: u16,
+) -> Result<bool, Error> {
+    let before: serde_json::Value =
+        read.and_then(|read| serde_json::from_slice(&read.bytes).ok()).unwrap_or_default();
+    let mut record = before.clone();
+    for member in DATABASE_SETTINGS {
+        if let Some(serde_json::Value::Object(databases)) = record.get_mut(member) {
+            databases.remove(&database.to_string());
+        }
+    }
+    if record == before {
+        return Ok(true);
+    }
+    let space = client.space(REDIS_SETTINGS_SPACE);
+    match space.put_if(REDIS_SETTINGS_KEY, to_json(&record), Value::unchanged(read)).await {
+        Err(Error::VersionMismatch { .. }) => Ok(false),
+        written => written.map(|_| true),
     }
 }
 

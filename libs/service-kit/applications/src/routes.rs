@@ -54,8 +54,12 @@ async fn show(
         caller.may(Read, PermissionTarget::Cluster)?;
     }
     let application = list_applications(host.client()).await?.into_iter().find(|record| record.name == name);
-    let application =
+    let mut application =
         application.ok_or_else(|| Problem::not_found(format!("there is no application {name}")))?;
+    // An edit of the scopes may have moved the token, which can select no other database.
+    if is_own && let Some(database) = caller.redis_database() {
+        application.redis_database = u16::try_from(database).ok();
+    }
     // The key has the rights and the lifetime of the secret that the caller has just shown.
     let keys = if is_own { host.authenticator().s3_keys(&application.access_key_id())? } else { Vec::new() };
     let s3_secret_key =

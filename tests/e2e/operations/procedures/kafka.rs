@@ -59,12 +59,14 @@ pub async fn describe_group(from: &Installation) -> Option<Bytes> {
 pub async fn check_unfinished_upgrade(installation: &Installation) {
     let file = write_login_file(installation, "early");
     let create = ["token", "create", "early", "--role", "read", "--kafka-login-from", &file];
-    let refused = installation.try_command(&create).await;
-    assert!(
-        !refused.status.success() && refused.all_text().contains("finished upgrade"),
-        "{}",
-        refused.all_text()
-    );
+    for words in [&create[..], &["app", "create", "early"][..]] {
+        let refused = installation.try_command(words).await;
+        assert!(
+            !refused.status.success() && refused.all_text().contains("finished upgrade"),
+            "{}",
+            refused.all_text()
+        );
+    }
     let refusal = until_some("the broker answers", async || {
         let mut client = RawClient::try_connect(installation.next_address_of("kafka")).await?;
         client.log_in_with_scram(token_name(installation), &installation.credentials.token).await
