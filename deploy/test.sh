@@ -6,7 +6,7 @@
 # FLOTILLA is the binary to package and test; by default it builds the fully optimised one, which takes minutes. Needs Debian or
 # a derivative, with curl and jq. As root it installs its other tools, and the package itself, which it removes at the end.
 set -euo pipefail
-export FLOTILLA_PROFILE=none
+export FLOTILLA_CLUSTER_PROFILE=none
 cd "$(dirname "$0")/.."
 scratch=$(mktemp -d)
 checks=0 untried=()

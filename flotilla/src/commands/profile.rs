@@ -112,9 +112,13 @@ pub(crate) fn run(args: ProfileArgs, invocation: &GlobalFlagsAndEnv) -> Result<(
 
 /// Names the variables that would keep the next command from using the current profile.
 pub(crate) fn warn_of_overriding_variables(invocation: &GlobalFlagsAndEnv) {
-    for name in
-        ["FLOTILLA_PROFILE", "FLOTILLA_NODES", "FLOTILLA_CA_FILE", "FLOTILLA_TOKEN", "FLOTILLA_TOKEN_FILE"]
-    {
+    for name in [
+        "FLOTILLA_CLUSTER_PROFILE",
+        "FLOTILLA_NODES",
+        "FLOTILLA_CA_FILE",
+        "FLOTILLA_TOKEN",
+        "FLOTILLA_TOKEN_FILE",
+    ] {
         if invocation.env_var(name).is_some() {
             print_note(&format!("warning: {name} is set, and overrides the current profile"));
         }

@@ -28,11 +28,40 @@ fn folders_and_profile_make_a_cluster() {
     assert_eq!(run_in(home, "kv get greeting --token-file orders/127.0.0.1/first-token").code(), Some(1));
     let token = succeed("token rotate admin --keep 1m");
     assert!(fs::read_to_string(home.join("flotilla/profiles/orders.toml")).unwrap().contains(token.trim()));
-    assert!(succeed("lock job -- printenv FLOTILLA_PROFILE").ends_with("/orders.toml\n"));
+    assert!(succeed("lock job -- printenv FLOTILLA_CLUSTER_PROFILE").ends_with("/orders.toml\n"));
     assert!(!succeed("profile list --output json").contains(token.trim()));
+    fs::copy(home.join("flotilla/profiles/orders.toml"), home.join("copy.toml")).unwrap();
     succeed("init orders --add 127.0.0.2");
     let _second = start("127.0.0.2");
     assert_eq!(succeed(&format!("kv get greeting --nodes 127.0.0.2:{port}")).trim(), "hello");
+    assert!(!succeed("profile show ./copy.toml").contains("127.0.0.2"));
+    succeed("profile refresh --profile ./copy.toml");
+    assert!(succeed("profile show ./copy.toml").contains("127.0.0.2"));
+}
+
+/// A new profile replaces none, and gets another's token only on request. Compose's build profile selects no cluster.
+#[test]
+fn profiles_are_created_and_chosen() {
+    let home = tempfile::tempdir().unwrap();
+    let home = home.path();
+    stdout(run_in(home, "init orders 127.0.0.1"));
+    for (line, is_accepted) in [
+        ("create copy", false),
+        ("create copy --profile orders", true),
+        ("create other --nodes 127.0.0.2:1", true),
+        ("create copy --nodes 127.0.0.2:1", false),
+        ("use other", true),
+        ("use missing", false),
+        ("delete copy", false),
+    ] {
+        assert_eq!(run_in(home, &format!("profile {line}")).status.success(), is_accepted, "{line}");
+    }
+    let read = |name: &str| fs::read_to_string(home.join(format!("flotilla/profiles/{name}.toml"))).unwrap();
+    assert_eq!(read("copy"), read("orders"));
+    assert!(!read("other").contains("token"));
+    let mut show = flotilla().command();
+    show.args(["profile", "show"]).env("XDG_CONFIG_HOME", home).env("FLOTILLA_PROFILE", "release");
+    assert!(stdout(run(&mut show)).contains("127.0.0.2:1"));
 }
 
 /// Repeating the command completes the files. Nothing replaces the authority or the token.

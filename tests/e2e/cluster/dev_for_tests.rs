@@ -36,7 +36,7 @@ async fn programs_get_throwaway_clusters() {
         for name in [
             "REDIS_URL",
             "AWS_ENDPOINT_URL_S3",
-            "FLOTILLA_PROFILE",
+            "FLOTILLA_CLUSTER_PROFILE",
             "FLOTILLA_CA_FILE",
             "FLOTILLA_TOKEN_FILE",
         ] {
@@ -52,6 +52,16 @@ async fn programs_get_throwaway_clusters() {
     );
     let umask = output(Command::new("sh").args(["-c", "umask"])).await.text();
     assert_eq!([plain, secure], ["app", "shop"].map(|name| format!("{name} http://127.0.0.1 []\n{umask}")));
+    assert!(home.names_in("").is_empty());
+}
+
+/// A cluster that cannot start, and a missing program, do not look like a failed test.
+#[tokio::test(flavor = "multi_thread")]
+async fn failures_have_their_own_exit_codes() {
+    let home = ScratchDir::new();
+    let mut broken = dev_with_script(&home, "--only sample", "touch started");
+    output(broken.env("TMPDIR", home.path("missing"))).await.expect(125, &["temporary directory"]);
+    output(&mut command_in(&home, "dev --only sample -- ./missing")).await.expect(127, &[]);
     assert!(home.names_in("").is_empty());
 }
 

@@ -102,7 +102,7 @@ impl DevClusterGreeting<'_> {
     fn suggestions(&self) -> String {
         let selection = match self.profile {
             _ if self.is_default => String::new(),
-            Some(profile) => format!("  export FLOTILLA_PROFILE={profile}\n"),
+            Some(profile) => format!("  export FLOTILLA_CLUSTER_PROFILE={profile}\n"),
             None => format!("  export FLOTILLA_NODES={}\n", self.configs[0].http_listen),
         };
         format!(

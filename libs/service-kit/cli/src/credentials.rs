@@ -2,6 +2,7 @@
 //!
 //! A token comes from a file, the environment or a profile, never from the command line, which every local user can read.
 
+use crate::atomic_file::{AtomicFile, OPEN};
 use crate::failure::Failure;
 use crate::invocation::GlobalFlagsAndEnv;
 use crate::profile::{self, ClusterProfile, NO_PROFILE, PROFILE_VARIABLE, ProfileStore};
@@ -13,6 +14,7 @@ use rustix::io::Errno;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use tempfile::TempPath;
 
 /// The error for an empty token file, usually caused by shell redirection.
 const EMPTY: &str = "the file is empty, as `> FILE` leaves it before a command runs; --to FILE has commands write tokens themselves";
@@ -32,6 +34,8 @@ struct ProcessCredentials {
     credentials: Credentials,
     token: Option<String>,
     ca_file: Option<PathBuf>,
+    /// The file with the profile's authority, which is written on first use.
+    exported_ca_file: OnceLock<PathBuf>,
     is_token_in_environment: bool,
     /// The value of `FLOTILLA_NODES`, or else the profile's nodes.
     nodes: Option<String>,
@@ -40,8 +44,53 @@ struct ProcessCredentials {
     profile: Option<(ClusterProfile, PathBuf)>,
     /// Whether a flag chose the profile, so that the connection variables do not apply.
     overrides_variables: bool,
-    /// Whether the user asked for no profile.
+    /// Whether the user asked for no profile, or for another cluster than the current profile's.
     declines_profile: bool,
+}
+
+impl ProcessCredentials {
+    fn token_for_endpoint(&self, url: &str, tls_scheme: &str) -> Option<&str> {
+        let token = self.token.as_deref()?;
+        let Some((profile, _)) = self.profile.as_ref().filter(|(profile, _)| profile.token == self.token)
+        else {
+            return Some(token);
+        };
+        let url = reqwest::Url::parse(url).ok()?;
+        let prefix = format!("{}:", url.host_str()?);
+        let is_protected = profile.authority.is_none() || url.scheme() == tls_scheme;
+        (is_protected && profile.nodes.iter().any(|node| node.starts_with(&prefix))).then_some(token)
+    }
+
+    fn ca_file(&self) -> Option<&Path> {
+        self.ca_file.as_deref().or_else(|| {
+            let (profile, file) = self.profile.as_ref()?;
+            let authority = profile.authority.as_ref()?;
+            let export = || profile::export_authority(file, authority).unwrap_or_else(|_| file.clone());
+            Some(self.exported_ca_file.get_or_init(export).as_path())
+        })
+    }
+
+    fn copy_ca_file_if_secret(&self, folder: &Path) -> Result<Option<TempPath>, Failure> {
+        let secret = self.profile.as_ref().filter(|(_, file)| self.ca_file() == Some(file.as_path()));
+        let Some(authority) = secret.and_then(|(profile, _)| profile.authority.as_ref()) else {
+            return Ok(None);
+        };
+        let copy = std::fs::create_dir_all(folder)
+            .and_then(|()| tempfile::Builder::new().prefix("authority-").suffix(".pem").tempfile_in(folder));
+        let copy = copy.map_err(|error| Failure::on_path("write", folder, error))?.into_temp_path();
+        AtomicFile::write(&copy, authority, OPEN)?;
+        Ok(Some(copy))
+    }
+
+    fn refresh_ca_file(&self) -> Result<(), Failure> {
+        if let Some((profile, file)) = &self.profile
+            && self.exported_ca_file.get().is_some_and(|exported| exported != file)
+            && let Some(authority) = self.store.load(&profile.name)?.authority
+        {
+            profile::export_authority(file, &authority)?;
+        }
+        Ok(())
+    }
 }
 
 /// The credentials of this process.
@@ -57,14 +106,7 @@ pub fn process_token() -> Option<&'static str> {
 /// As [`process_token`], for an endpoint that the user names apart from `--nodes`. A profile's token goes only to the hosts of
 /// its nodes, and only over TLS if the profile has an authority.
 pub fn token_for_endpoint(url: &str, tls_scheme: &str) -> Option<&'static str> {
-    let token = process_token()?;
-    let Some(profile) = process_profile().filter(|profile| profile.token.as_deref() == Some(token)) else {
-        return Some(token);
-    };
-    let url = reqwest::Url::parse(url).ok()?;
-    let prefix = format!("{}:", url.host_str()?);
-    let is_protected = profile.authority.is_none() || url.scheme() == tls_scheme;
-    (is_protected && profile.nodes.iter().any(|node| node.starts_with(&prefix))).then_some(token)
+    LOADED.get()?.token_for_endpoint(url, tls_scheme)
 }
 
 /// The profile that this process uses. Flags and variables may override parts of it.
@@ -78,16 +120,21 @@ pub fn profile_store() -> ProfileStore {
 }
 
 /// A PEM file with the trusted authorities. For a profile in a read-only folder it is the profile itself, so take text
-/// that others will see from [`authority_pem`].
+/// that others will see from [`authority_pem`], and a file from [`copy_ca_file_if_secret`].
 pub fn ca_file() -> Option<&'static Path> {
-    static EXPORTED: OnceLock<PathBuf> = OnceLock::new();
-    let loaded = LOADED.get()?;
-    loaded.ca_file.as_deref().or_else(|| {
-        let (profile, file) = loaded.profile.as_ref()?;
-        let authority = profile.authority.as_ref()?;
-        let export = || profile::export_authority(file, authority).unwrap_or_else(|_| file.clone());
-        Some(EXPORTED.get_or_init(export).as_path())
-    })
+    LOADED.get()?.ca_file()
+}
+
+/// If [`ca_file`] is the profile, a file in `folder` with only its authority. Dropping the result removes the file.
+#[doc(hidden)]
+pub fn copy_ca_file_if_secret(folder: &Path) -> Result<Option<TempPath>, Failure> {
+    LOADED.get().map_or(Ok(None), |loaded| loaded.copy_ca_file_if_secret(folder))
+}
+
+/// Brings [`ca_file`] up to date after the profile's authority has changed.
+#[doc(hidden)]
+pub fn refresh_ca_file() -> Result<(), Failure> {
+    LOADED.get().map_or(Ok(()), ProcessCredentials::refresh_ca_file)
 }
 
 /// The certificates of the trusted authorities in PEM format, without whatever else their file holds.
@@ -134,6 +181,12 @@ pub(crate) fn configured_nodes() -> Option<&'static str> {
 /// Loads the credentials for the rest of this process. A flag overrides its variable, which overrides the profile, and a
 /// token's file overrides the token.
 pub fn load_credentials(invocation: &GlobalFlagsAndEnv) -> Result<(), Failure> {
+    let loaded = resolve_credentials(invocation)?;
+    assert!(LOADED.set(loaded).is_ok(), "credentials are loaded once");
+    Ok(())
+}
+
+fn resolve_credentials(invocation: &GlobalFlagsAndEnv) -> Result<ProcessCredentials, Failure> {
     let store = invocation.profiles.clone();
     // The exit code of a missing resource would tell a script that its key does not exist.
     let profile = match select_profile(invocation).map_err(|failure| Failure::Usage(failure.to_string()))? {
@@ -172,19 +225,20 @@ pub fn load_credentials(invocation: &GlobalFlagsAndEnv) -> Result<(), Failure> {
         // If `--nodes` is given, the variable has not been checked against the profile.
         nodes = nodes.filter(|_| invocation.nodes_flag.is_none()).or_else(|| Some(profile.nodes.join(",")));
     }
-    let loaded = ProcessCredentials {
+    let declines_profile =
+        profile.is_none() && (invocation.named_profile().is_some() || matches!(store.current(), Ok(Some(_))));
+    Ok(ProcessCredentials {
         credentials,
         token,
         ca_file,
+        exported_ca_file: OnceLock::new(),
         is_token_in_environment: inherited.is_some(),
         nodes,
         store,
         profile,
         overrides_variables,
-        declines_profile: invocation.named_profile() == Some(NO_PROFILE),
-    };
-    assert!(LOADED.set(loaded).is_ok(), "credentials are loaded once");
-    Ok(())
+        declines_profile,
+    })
 }
 
 /// Reads the token from a file.
@@ -227,6 +281,55 @@ fn trim_token(text: &str) -> Result<&str, &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The credentials of the current profile `live`, whose authority is the text `CA`.
+    fn credentials_in(home: &Path) -> ProcessCredentials {
+        let profiles = ProfileStore::locate(Some(home.into()), None);
+        profiles.save(&ClusterProfile::new("live", vec!["db1:7101".into()])).unwrap();
+        profiles.set_current("live").unwrap();
+        let mut loaded =
+            resolve_credentials(&GlobalFlagsAndEnv { profiles, ..GlobalFlagsAndEnv::default() }).unwrap();
+        let profile = &mut loaded.profile.as_mut().unwrap().0;
+        (profile.token, profile.authority) = (Some("secret".into()), Some("CA".into()));
+        loaded.token = Some("secret".into());
+        loaded
+    }
+
+    /// A profile's token goes to no other host, not in plaintext, and not to the program of a command for other nodes.
+    #[test]
+    fn a_profiles_token_stays_in_its_cluster() {
+        let home = tempfile::tempdir().unwrap();
+        let loaded = credentials_in(home.path());
+        let urls = ["rediss://db1:6379", "redis://db1:6379", "rediss://db:6379", "rediss://db1@other"];
+        assert_eq!(
+            urls.map(|url| loaded.token_for_endpoint(url, "rediss")),
+            [Some("secret"), None, None, None]
+        );
+        let other = GlobalFlagsAndEnv {
+            profiles: loaded.store,
+            nodes_flag: Some("other:7101".into()),
+            ..GlobalFlagsAndEnv::default()
+        };
+        assert!(resolve_credentials(&other).unwrap().declines_profile);
+    }
+
+    /// The file for programs follows the profile, and has only the authority even if it cannot be written beside the profile.
+    #[test]
+    fn programs_get_only_the_authority() {
+        let home = tempfile::tempdir().unwrap();
+        let loaded = credentials_in(home.path());
+        assert!(loaded.copy_ca_file_if_secret(home.path()).unwrap().is_none());
+        let changed = ClusterProfile { authority: Some("new".into()), ..loaded.store.load("live").unwrap() };
+        loaded.store.save(&changed).unwrap();
+        loaded.refresh_ca_file().unwrap();
+        let exported = loaded.ca_file().unwrap();
+        assert_eq!(std::fs::read(exported).unwrap(), b"new");
+
+        std::fs::remove_file(exported).unwrap();
+        std::fs::create_dir(exported).unwrap();
+        let copy = credentials_in(home.path()).copy_ca_file_if_secret(home.path()).unwrap().unwrap();
+        assert_eq!(std::fs::read(&copy).unwrap(), b"CA");
+    }
 
     /// An empty file gets a specific error.
     #[test]

@@ -13,7 +13,7 @@ pub struct GlobalFlagsAndEnv {
     /// commands]
     #[arg(long, global = true, value_name = "FILTER")]
     pub log: Option<String>,
-    /// The profile with the cluster's nodes, authority and token: a name, a path with a slash, or none [env: FLOTILLA_PROFILE]
+    /// The profile with the cluster's nodes, authority and token: a name, a path with a slash, or none [env: FLOTILLA_CLUSTER_PROFILE]
     /// [default: that of `flotilla profile use`]
     #[arg(long, global = true, value_name = "NAME")]
     pub profile: Option<String>,

@@ -11,8 +11,8 @@ use std::fs::{self, DirBuilder, File, TryLockError};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-/// The variable that selects a profile.
-pub const PROFILE_VARIABLE: &str = "FLOTILLA_PROFILE";
+/// The variable that selects a profile. `FLOTILLA_PROFILE` is taken: it is the build profile of compose.yaml.
+pub const PROFILE_VARIABLE: &str = "FLOTILLA_CLUSTER_PROFILE";
 
 /// The name that selects no profile.
 pub const NO_PROFILE: &str = "none";

@@ -102,6 +102,7 @@ impl RelayedApplication {
             self.relay.reload_authority(file).map_err(Failure::from_error)?;
             self.client.send_replace(client);
             *loaded = content;
+            credentials::refresh_ca_file()?;
         }
         Ok(())
     }

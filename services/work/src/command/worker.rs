@@ -118,9 +118,10 @@ impl WorkerArgs {
     ) -> Result<(), Failure> {
         let mut stopping = pin!(stopping);
         let cluster = self.nodes.client_config(self.timeout)?;
-        let environment =
-            program_environment(self.nodes.explicit_list(), credentials::ca_file(), &self.environment)
-                .map_err(|error| Failure::Failed(format!("cannot make a file's path absolute: {error}")))?;
+        let ca_copy = credentials::copy_ca_file_if_secret(&self.folder)?;
+        let ca_file = ca_copy.as_deref().or(credentials::ca_file());
+        let environment = program_environment(self.nodes.explicit_list(), ca_file, &self.environment)
+            .map_err(|error| Failure::Failed(format!("cannot make a file's path absolute: {error}")))?;
         let name = self.name.unwrap_or_else(service_recipes::default_holder_name);
         let processors = || std::thread::available_parallelism().map_or(1, usize::from);
         let slots = self.slots.map_or_else(processors, usize::from);

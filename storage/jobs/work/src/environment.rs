@@ -21,7 +21,7 @@ impl Default for ProgramEnvironment {
     /// Without the worker's token, and without the profile that may hold it.
     fn default() -> Self {
         let mut environment = Self { variables: TOKEN_VARIABLES.map(|name| (name.into(), None)).into() };
-        environment.set("FLOTILLA_PROFILE", "none");
+        environment.set("FLOTILLA_CLUSTER_PROFILE", "none");
         environment
     }
 }
@@ -64,8 +64,8 @@ mod tests {
         };
         let [token, file] = TOKEN_VARIABLES.map(OsString::from);
         let mut environment = ProgramEnvironment::default();
-        assert_eq!(differs(&environment)[0], ("FLOTILLA_PROFILE".into(), Some("none".into())));
-        environment.share("FLOTILLA_PROFILE");
+        assert_eq!(differs(&environment)[0], ("FLOTILLA_CLUSTER_PROFILE".into(), Some("none".into())));
+        environment.share("FLOTILLA_CLUSTER_PROFILE");
         assert_eq!(differs(&environment), [(token.clone(), None), (file.clone(), None)]);
         environment.set("FLOTILLA_TOKEN_FILE", "backup-token");
         assert_eq!(differs(&environment), [(token.clone(), None), (file, Some("backup-token".into()))]);

@@ -71,7 +71,7 @@ async fn a_program_reaches_the_cluster_through_the_relay() {
 
     cluster.kill_all().await;
     let read_authority = || fs::read_to_string(admin.home.path("authority.pem")).unwrap();
-    let (before, profile) = (read_authority(), &variables["FLOTILLA_PROFILE"]);
+    let (before, profile) = (read_authority(), &variables["FLOTILLA_CLUSTER_PROFILE"]);
     for name in ["authority.pem", "authority-key.pem"] {
         fs::remove_file(admin.home.path(name)).unwrap();
     }
