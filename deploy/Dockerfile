@@ -25,6 +25,8 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
 
 FROM debian:13.8-slim
 COPY --from=build /out/bin/flotilla /usr/local/bin/flotilla
+# The base image trusts no authority. ACME and backups to S3 need the public ones.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 # Numeric, so that Kubernetes can verify that the user is not root. A new volume inherits the directory's owner.
 COPY --from=build --chown=10001:10001 /out/data /var/lib/flotilla
 USER 10001:10001

@@ -49,6 +49,7 @@ Architecture: $architecture
 Maintainer: $maintainer
 Installed-Size: $(du --summarize --block-size=1024 "$tree" | cut -f1)
 Depends: libc6 (>= ${libc#GLIBC_}), libgcc-s1, adduser
+Recommends: ca-certificates
 Section: database
 Priority: optional
 Description: fault-tolerant, sharded key/value store
