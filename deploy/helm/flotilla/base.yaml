@@ -1,0 +1,1 @@
+../../kubernetes/statefulset.yaml
