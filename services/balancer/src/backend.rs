@@ -5,6 +5,7 @@ use crate::failure_kind::BackendFailureKind;
 use crate::http2_pool::Http2ConnectionPool;
 use crate::proxy_protocol::encode_proxy_header;
 use rustix::io::Errno;
+use service_cli::arguments::to_millis;
 use service_host::ConnectionKind;
 use service_http1::BufferedStream;
 use socket2::SockRef;
@@ -16,7 +17,7 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use upstream::{EjectionState, enable_keepalive, set_silence_timeout};
 
 /// The most idle connections per backend, and their idle timeout.
@@ -32,8 +33,8 @@ const FRESH_IDLE_TIME: Duration = Duration::from_secs(1);
 /// would limit the throughput of distant backends.
 const RECEIVE_BUFFER_BYTES_MAX: usize = 4 << 20;
 
-/// A request fails once its backend's machine has acknowledged nothing for this much longer than `connect_ms`.
-const SILENCE_GRACE: Duration = Duration::from_secs(2);
+/// The pause between the probes of [`Backend::wait_for_silence`].
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Beyond this many requests in flight, new connections send no keepalive probes: a burst of thousands would be partly dropped.
 const KEEPALIVE_REQUESTS_MAX: u32 = 256;
@@ -58,6 +59,8 @@ pub(crate) struct Backend {
     /// How a request or connection last failed.
     last_failure: Mutex<Option<BackendFailureKind>>,
     ejection: EjectionState,
+    /// When the last probe ended, and whether it timed out. Locked during a probe, so that all requests share one.
+    last_probe: tokio::sync::Mutex<Option<(Instant, bool)>>,
     pub(crate) requests: AtomicU64,
     pub(crate) failures: AtomicU64,
 }
@@ -67,27 +70,24 @@ pub(crate) struct Backend {
 pub(crate) struct Http1Connection {
     pub(crate) reader: BufferedStream<OwnedReadHalf>,
     pub(crate) writer: OwnedWriteHalf,
-    /// Whether [`Backend::detect_silence`] is in effect.
-    detects_silence: bool,
+    /// The limit of [`Backend::detect_silence`], if that is in effect.
+    silence_limit: Option<Duration>,
 }
 
 impl Http1Connection {
     pub(crate) fn new(stream: TcpStream) -> Self {
         let (reader, writer) = stream.into_split();
-        Self { reader: BufferedStream::new(reader), writer, detects_silence: false }
+        Self { reader: BufferedStream::new(reader), writer, silence_limit: None }
     }
 
     /// Turns [`Backend::detect_silence`] on or off, without a system call if nothing changes.
-    pub(crate) fn set_silence_detection(
-        &mut self,
-        is_on: bool,
-        backend: &Backend,
-        pool: &Pool,
-    ) -> io::Result<()> {
-        match (std::mem::replace(&mut self.detects_silence, is_on), is_on) {
-            (false, true) => backend.detect_silence(self.writer.as_ref(), pool),
-            (true, false) => set_silence_timeout(self.writer.as_ref(), None),
-            _ => Ok(()),
+    pub(crate) fn set_silence_limit(&mut self, limit: Option<Duration>, backend: &Backend) -> io::Result<()> {
+        if std::mem::replace(&mut self.silence_limit, limit) == limit {
+            return Ok(());
+        }
+        match limit {
+            Some(limit) => backend.detect_silence(self.writer.as_ref(), limit),
+            None => set_silence_timeout(self.writer.as_ref(), None),
         }
     }
 }
@@ -115,6 +115,7 @@ impl Backend {
             in_flight: AtomicU32::new(0),
             is_healthy: AtomicBool::new(true),
             ejection: EjectionState::default(),
+            last_probe: tokio::sync::Mutex::new(None),
             requests: AtomicU64::new(0),
             failures: AtomicU64::new(0),
         }
@@ -177,12 +178,36 @@ impl Backend {
         }
     }
 
-    /// Makes `stream` fail soon after the backend's machine falls silent, whether it carries a request or is idle.
-    pub(crate) fn detect_silence(&self, stream: &TcpStream, pool: &Pool) -> io::Result<()> {
+    /// Makes `stream` fail once the backend's machine is silent for `limit`, whether it carries a request or is idle.
+    pub(crate) fn detect_silence(&self, stream: &TcpStream, limit: Duration) -> io::Result<()> {
         if self.in_flight() <= KEEPALIVE_REQUESTS_MAX {
             enable_keepalive(stream)?;
         }
-        set_silence_timeout(stream, Some(Duration::from_millis(pool.connect_ms) + SILENCE_GRACE))
+        set_silence_timeout(stream, Some(limit))
+    }
+
+    /// Completes once a new connection is neither accepted nor refused within `limit`. The backend's kernel answers even while
+    /// the backend reads nothing, unless its accept queue is full.
+    pub(crate) async fn wait_for_silence(
+        &self,
+        pool: &Pool,
+        ends: (SocketAddr, SocketAddr),
+        limit: Duration,
+    ) {
+        let probing = Pool { connect_ms: to_millis(limit), proxy: pool.proxy, ..Pool::default() };
+        loop {
+            let since = Instant::now();
+            sleep(PROBE_INTERVAL).await;
+            let mut last = self.last_probe.lock().await;
+            if last.is_none_or(|(ended, _)| ended <= since) {
+                let probe = self.connect(&probing, ends).await;
+                *last =
+                    Some((Instant::now(), probe.is_err_and(|error| error.kind() == io::ErrorKind::TimedOut)));
+            }
+            if matches!(*last, Some((_, true))) {
+                return;
+            }
+        }
     }
 
     pub(crate) fn http2_pool(&self) -> MutexGuard<'_, Http2ConnectionPool> {
@@ -300,13 +325,34 @@ mod tests {
         }
     }
 
+    #[cfg(target_os = "linux")]
+    const DROP_ALL: socket2::SockFilter = socket2::SockFilter::new(0x06, 0, 0, 0);
+
+    /// Uploads wait for a server that reads nothing, and all end once its machine drops every packet.
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn uploads_notice_a_silent_machine() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (address, pool) = (listener.local_addr().unwrap(), Pool::default());
+        let backend = Backend::new(address.to_string());
+        let upload = |_| backend.wait_for_silence(&pool, (address, address), Duration::from_secs(1));
+        let mut uploads = futures_util::future::join_all((0..100).map(upload));
+        for _ in 0..2 {
+            tokio::select! {
+                _ = &mut uploads => panic!("the machine answers"),
+                probe = listener.accept() => assert!(probe.is_ok()),
+            }
+        }
+        SockRef::from(&listener).attach_filter(&[DROP_ALL]).unwrap();
+        timeout(Duration::from_secs(30), uploads).await.expect("the uploads share one probe");
+    }
+
     /// A connection to a machine that drops every packet fails, with or without unacknowledged data. One to a server that is
     /// only slow stays.
     #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn connections_to_a_silent_machine_fail() {
         use tokio::io::AsyncReadExt;
-        const DROP_ALL: socket2::SockFilter = socket2::SockFilter::new(0x06, 0, 0, 0);
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let backend = Backend::new(listener.local_addr().unwrap().to_string());
         let mut pairs = Vec::new();
@@ -316,7 +362,7 @@ mod tests {
             if is_silent {
                 SockRef::from(&accepted).attach_filter(&[DROP_ALL]).unwrap();
             }
-            connection.set_silence_detection(true, &backend, &Pool::default()).unwrap();
+            connection.set_silence_limit(Some(Duration::from_secs(2)), &backend).unwrap();
             connection.writer.write_all(request.as_bytes()).await.unwrap();
             pairs.push((connection, accepted));
         }

@@ -1,7 +1,7 @@
 //! The configuration as it is stored: a [`Config`], and the settings for which that public struct has no fields.
 //!
-//! Format 1 is what `Config` holds. Format 2 adds ranges in `trusts` and objects in `check`. A balancer that knows only format 1
-//! cannot read a document that uses either.
+//! Format 1 is what `Config` holds. Format 2 adds ranges in `trusts` and objects in `check`. Format 3 adds `silence_ms`. A
+//! balancer cannot read a document that uses a setting of a later format than its own.
 
 use crate::config::{AffinityKey, BalancingAlgorithm, Config, Pool, ProxyProtocol, Route};
 use crate::health::{HealthCheckConfig, HealthCheckField};
@@ -9,9 +9,14 @@ use crate::trusts::TrustedIpRange;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// The newest format that this build reads.
-pub(crate) const FORMAT: u64 = 2;
+pub(crate) const FORMAT: u64 = 3;
+
+/// The kernel probes an idle connection once a second, and one lost probe must not end it.
+const SILENCE_MS_MIN: u64 = 2_000;
+const SILENCE_MS_MAX: u64 = 600_000;
 
 /// A parsed configuration of any format.
 #[derive(Debug)]
@@ -21,8 +26,10 @@ pub(crate) struct ConfigDocument {
     pub(crate) trusts: Vec<TrustedIpRange>,
     /// The health checks, by pool name.
     pub(crate) checks: BTreeMap<String, HealthCheckConfig>,
-    /// A field that needs format 2, if there is one.
-    pub(crate) format_2_field: Option<String>,
+    /// `silence_ms`, by pool name.
+    pub(crate) silence_limits: BTreeMap<String, Duration>,
+    /// The document's format and a field that needs it, unless that is format 1.
+    pub(crate) newest_field: Option<(u64, String)>,
 }
 
 impl ConfigDocument {
@@ -33,13 +40,21 @@ impl ConfigDocument {
         parser.end().map_err(|error| error.to_string())?;
         let RawConfigJson { routes, pools, ports, trusts } = fields;
         let range = trusts.iter().position(|range| range.single.is_none());
-        let mut format_2_field = range.map(|index| format!("trusts[{index}]"));
+        let mut newest_field = range.map(|index| (2, format!("trusts[{index}]")));
         let singles = trusts.iter().filter_map(|range| range.single).collect();
         let mut config = Config { routes, pools: BTreeMap::new(), ports, trusts: singles };
-        let mut checks = BTreeMap::new();
+        let (mut checks, mut silence_limits) = (BTreeMap::new(), BTreeMap::new());
         for (name, fields) in pools {
             if matches!(fields.check, Some(HealthCheckField::Object(_))) {
-                format_2_field.get_or_insert_with(|| format!("pools.{name}.check"));
+                newest_field.get_or_insert_with(|| (2, format!("pools.{name}.check")));
+            }
+            if let Some(ms) = fields.silence_ms {
+                let field = format!("pools.{name}.silence_ms");
+                if !(SILENCE_MS_MIN..=SILENCE_MS_MAX).contains(&ms) {
+                    return Err(format!("{field}: must be from {SILENCE_MS_MIN} to {SILENCE_MS_MAX}"));
+                }
+                silence_limits.insert(name.clone(), Duration::from_millis(ms));
+                newest_field = Some((3, field));
             }
             let (pool, check) = fields.into_parts();
             if let Some(check) = check {
@@ -49,7 +64,7 @@ impl ConfigDocument {
             config.pools.insert(name, pool);
         }
         config.validate()?;
-        Ok(Self { config, trusts, checks, format_2_field })
+        Ok(Self { config, trusts, checks, silence_limits, newest_field })
     }
 }
 
@@ -57,12 +72,13 @@ impl Config {
     /// Parses and validates `json`.
     ///
     /// # Errors
-    /// The field, and what it must be. A range in `trusts` and an object in `check` are errors here, because this struct would lose
-    /// them; [`ConfigRevisionStore::set`](crate::ConfigRevisionStore::set) accepts both.
+    /// The field, and what it must be. A range in `trusts`, an object in `check` and `silence_ms` are errors here, because this
+    /// struct would lose them; [`ConfigRevisionStore::set`](crate::ConfigRevisionStore::set) accepts them.
     pub fn read(json: &[u8]) -> Result<Self, String> {
-        let ConfigDocument { config, format_2_field, .. } = ConfigDocument::parse_and_validate(json)?;
-        format_2_field
-            .map_or(Ok(config), |field| Err(format!("{field}: the struct Config cannot hold this setting")))
+        let ConfigDocument { config, newest_field, .. } = ConfigDocument::parse_and_validate(json)?;
+        newest_field.map_or(Ok(config), |(_, field)| {
+            Err(format!("{field}: the struct Config cannot hold this setting"))
+        })
     }
 }
 
@@ -78,7 +94,7 @@ pub(crate) struct RawConfigJson {
     trusts: Vec<TrustedIpRange>,
 }
 
-/// The fields of [`Pool`], with a wider `check`.
+/// The fields of [`Pool`], with a wider `check` and with `silence_ms`.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default, expecting = "an object")]
 #[schemars(rename = "Pool")]
@@ -99,6 +115,8 @@ struct RawPoolJson {
     retries: u32,
     connect_ms: u64,
     answer_ms: u64,
+    /// Requests fail once their backend's machine has answered no packet for this long; no limit by default.
+    silence_ms: Option<u64>,
 }
 
 impl Default for RawPoolJson {
@@ -117,6 +135,7 @@ impl Default for RawPoolJson {
             retries: pool.retries,
             connect_ms: pool.connect_ms,
             answer_ms: pool.answer_ms,
+            silence_ms: None,
         }
     }
 }
@@ -173,11 +192,20 @@ mod tests {
         ] {
             let json = json.to_string().into_bytes();
             assert_eq!(
-                ConfigDocument::parse_and_validate(&json).unwrap().format_2_field.as_deref(),
-                Some(field)
+                ConfigDocument::parse_and_validate(&json).unwrap().newest_field,
+                Some((2, field.to_owned()))
             );
             assert!(Config::read(&json).unwrap_err().starts_with(field));
         }
+    }
+
+    /// Only a pool that asks for it has a limit on silence, which needs format 3.
+    #[test]
+    fn silence_has_no_limit_by_default() {
+        let json = br#"{"pools": {"a": {"service": "a", "silence_ms": 3000}, "b": {"service": "b"}}, "trusts": ["10.0.0.0/8"]}"#;
+        let document = ConfigDocument::parse_and_validate(json).unwrap();
+        assert_eq!(Vec::from_iter(document.silence_limits), [("a".to_owned(), Duration::from_secs(3))]);
+        assert_eq!(document.newest_field, Some((3, "pools.a.silence_ms".to_owned())));
     }
 
     /// Every error begins with the path of its field, whether the type or the value is wrong.
@@ -201,6 +229,7 @@ mod tests {
             (pool("timeout", json!(1)), "pools.p.timeout: unknown field"),
             (pool("answer_ms", json!("1s")), "pools.p.answer_ms: "),
             (pool("answer_ms", json!(0)), "pools.p: answer_ms must"),
+            (pool("silence_ms", json!(3)), "pools.p.silence_ms: must"),
             (pool("connect_ms", json!(0)), "pools.p: connect_ms must"),
             (pool("backends", json!({"a:1": -1})), "pools.p.backends.a:1: "),
             (pool("backends", json!({"a:1": 257})), "pools.p: backends.a:1: "),

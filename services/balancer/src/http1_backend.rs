@@ -37,21 +37,27 @@ pub(crate) async fn send_request(
             Some(connection) => connection,
             None => Http1Connection::new(plan.connect_to_backend(backend, &mut exchange.download).await?),
         };
-        connection
-            .set_silence_detection(fits_receive_window(plan), backend, &plan.route.pool.config)
-            .map_err(ExchangeError::not_started)?;
-        let (error, mut delivery) =
-            match exchange.send_http1(&mut connection.reader, &mut connection.writer).await {
-                Ok((101, _)) => return Ok((101, Some(connection))),
-                Ok((status, is_reusable)) => {
-                    if may_reuse && is_reusable {
-                        backend.release_connection(connection);
-                    }
-                    return Ok((status, None));
+        let (kernel_limit, probe_limit) = match plan.route.pool.silence_limit {
+            Some(limit) if !fits_receive_window(plan) => (None, Some(limit)),
+            limit => (limit, None),
+        };
+        connection.set_silence_limit(kernel_limit, backend).map_err(ExchangeError::not_started)?;
+        let ended = tokio::select! {
+            biased;
+            ended = exchange.send_http1(&mut connection.reader, &mut connection.writer) => ended,
+            error = probe_for_silence(plan, backend, probe_limit) => Err(error),
+        };
+        let (error, mut delivery) = match ended {
+            Ok((101, _)) => return Ok((101, Some(connection))),
+            Ok((status, is_reusable)) => {
+                if may_reuse && is_reusable {
+                    backend.release_connection(connection);
                 }
-                Err(ExchangeError::Upstream(error, delivery)) => (error, delivery),
-                Err(error) => return Err(error),
-            };
+                return Ok((status, None));
+            }
+            Err(ExchangeError::Upstream(error, delivery)) => (error, delivery),
+            Err(error) => return Err(error),
+        };
         let is_unanswered =
             connection.reader.arrived().is_empty() && exchange.may_resend(RequestDeliveryState::Discarded);
         if delivery == RequestDeliveryState::MayHaveStarted
@@ -75,7 +81,20 @@ pub(crate) async fn send_request(
     }
 }
 
-/// Whether a backend that is slow to read this request cannot be mistaken for a silent machine.
+/// Completes if there is a `limit`, and the backend's machine is silent for that long.
+async fn probe_for_silence(
+    plan: &RoutedRequest<'_>,
+    backend: &Backend,
+    limit: Option<Duration>,
+) -> ExchangeError {
+    let Some(limit) = limit else { return std::future::pending().await };
+    let ends = (plan.caller.peer, plan.caller.local);
+    // Boxed, or its state would enlarge the task of every connection.
+    Box::pin(backend.wait_for_silence(&plan.route.pool.config, ends, limit)).await;
+    ExchangeError::maybe_delivered(io::ErrorKind::TimedOut.into())
+}
+
+/// Whether the kernel cannot mistake a backend that is slow to read this request for a silent machine.
 fn fits_receive_window(plan: &RoutedRequest<'_>) -> bool {
     let body_bytes = match plan.request.framing {
         Framing::Empty => 0,

@@ -43,9 +43,9 @@ pub(crate) async fn send_request(
             None => {
                 let stream = plan.connect_to_backend(backend, &mut exchange.download).await?;
                 // An HTTP/2 server slows its clients by flow control, and keeps reading.
-                backend
-                    .detect_silence(&stream, &plan.route.pool.config)
-                    .map_err(ExchangeError::not_started)?;
+                if let Some(limit) = plan.route.pool.silence_limit {
+                    backend.detect_silence(&stream, limit).map_err(ExchangeError::not_started)?;
+                }
                 handshake(stream, backend, backlog).await?
             }
         };

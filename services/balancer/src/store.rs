@@ -1,6 +1,6 @@
 //! Stores the configuration and its history. Each change or rollback is one transaction.
 
-use crate::document::{ConfigDocument, FORMAT};
+use crate::document::ConfigDocument;
 use crate::drain::drain_key;
 use client::{Client, Error, Range, Value};
 use common::btree::CollectBTree;
@@ -85,12 +85,12 @@ impl ConfigRevisionStore {
     /// [`Error::VersionMismatch`] after a concurrent change; [`Error::Rejected`] if the document is invalid, or a node's
     /// balancer is too old to read it.
     pub async fn set(&self, json: &[u8], expected: Option<u64>) -> Result<u64, Error> {
-        let ConfigDocument { config, format_2_field, .. } =
+        let ConfigDocument { config, newest_field, .. } =
             ConfigDocument::parse_and_validate(json).map_err(bad_request)?;
         // A balancer that cannot read the document would stop following the registry, and have no routes after a restart.
-        if let Some(field) = format_2_field
+        if let Some((format, field)) = newest_field
             && let Some(node) =
-                self.find_outdated_balancer(|status| status["format"].as_u64().unwrap_or(1) < FORMAT).await?
+                self.find_outdated_balancer(&|status| status["format"].as_u64().unwrap_or(1) < format).await?
         {
             return Err(bad_request(format!(
                 "{field}: the balancer at {node} cannot read this setting; upgrade that node first"
@@ -145,7 +145,7 @@ impl ConfigRevisionStore {
     /// Drains an upstream, unless a balancer would ignore that.
     pub(crate) async fn drain(&self, pool: &str, address: &str) -> Result<(), Error> {
         // The release that reads drains is the first whose status has `routes`.
-        if let Some(node) = self.find_outdated_balancer(|status| status["routes"].is_null()).await? {
+        if let Some(node) = self.find_outdated_balancer(&|status| status["routes"].is_null()).await? {
             return Err(bad_request(format!(
                 "the balancer at {node} cannot drain upstreams; upgrade that node first"
             )));
@@ -161,7 +161,7 @@ impl ConfigRevisionStore {
     /// change must be possible during an outage.
     async fn find_outdated_balancer(
         &self,
-        is_outdated: fn(&serde_json::Value) -> bool,
+        is_outdated: &(dyn Fn(&serde_json::Value) -> bool + Sync),
     ) -> Result<Option<String>, Error> {
         let nodes = self.client.cluster().await?.nodes;
         let looks = nodes.into_iter().map(|node| async move {

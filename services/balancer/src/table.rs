@@ -16,6 +16,7 @@ use service_http1::strip_port;
 use service_registry_engine::{HealthStatus, InstanceWithHealth};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Routes and pools for one configuration revision.
 #[derive(Debug, Default)]
@@ -52,6 +53,8 @@ pub(crate) struct CompiledRoute {
 pub(crate) struct BackendPool {
     pub(crate) name: String,
     pub(crate) config: PoolConfig,
+    /// The pool's `silence_ms`.
+    pub(crate) silence_limit: Option<Duration>,
     pub(crate) members: Vec<WeightedBackend>,
     /// One for each instance that is critical in the registry. Those are not members.
     critical: Vec<BackendFailureKind>,
@@ -86,7 +89,7 @@ impl RoutingTable {
                 Some(service) => registry_upstreams(serve(service), pool.tag.as_ref()),
                 None => PoolUpstreams { usable: pool.backends.clone(), ..PoolUpstreams::default() },
             };
-            table.add_pool(name, pool, upstreams, before);
+            table.add_pool(name, pool, document.silence_limits.get(name).copied(), upstreams, before);
         }
         let mut traffic_of = |name: String, pool: &String| {
             let traffic = before.traffic.get(&name).map(|(_, traffic)| traffic.clone()).unwrap_or_default();
@@ -126,7 +129,14 @@ impl RoutingTable {
         table
     }
 
-    fn add_pool(&mut self, name: &str, config: &PoolConfig, upstreams: PoolUpstreams, before: &Self) {
+    fn add_pool(
+        &mut self,
+        name: &str,
+        config: &PoolConfig,
+        silence_limit: Option<Duration>,
+        upstreams: PoolUpstreams,
+        before: &Self,
+    ) {
         let PoolUpstreams { usable, mut excluded, critical } = upstreams;
         // A drain outlasts a restart of its upstream, and must stay visible meanwhile.
         for address in self.drained.get(name).into_iter().flatten() {
@@ -153,13 +163,17 @@ impl RoutingTable {
             .map(|(address, (weight, why))| (weighted(&known, address, weight), why))
             .collect();
         let same = before.pools.get(name).filter(|known| {
-            known.config == *config && known.has_members(&members) && known.critical == critical
+            known.config == *config
+                && known.silence_limit == silence_limit
+                && known.has_members(&members)
+                && known.critical == critical
         });
         let pool = same.cloned().unwrap_or_else(|| {
             let chooser = BackendSelector::new(config.choose, &members);
             Arc::new(BackendPool {
                 name: name.to_owned(),
                 config: config.clone(),
+                silence_limit,
                 members,
                 critical,
                 chooser,

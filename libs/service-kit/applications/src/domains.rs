@@ -9,6 +9,9 @@ use service_recipes::{missing_space_as_empty, to_json};
 /// The key's version is the configuration's revision.
 const CONFIG_KEY: &str = "{balancer}/config";
 
+/// With this limit, requests resume within 5 s after a machine falls silent.
+const SILENCE_MS: u64 = 3_000;
+
 /// A change to the routes of the pool that has an application's name.
 #[derive(Clone, Copy)]
 pub(crate) enum RouteEdit<'a> {
@@ -118,7 +121,7 @@ impl BalancerDocument {
             ));
         }
         self.routes.push(json!({"host": host, "pool": name}));
-        self.pools.entry(name).or_insert_with(|| json!({"service": name}));
+        self.pools.entry(name).or_insert_with(|| json!({"service": name, "silence_ms": SILENCE_MS}));
         Ok(())
     }
 }
@@ -156,6 +159,7 @@ mod tests {
             assert_eq!(result.is_ok(), is_added, "{host}");
         }
         assert_eq!(document.routes[3..], [json!({"host": "b.test", "pool": "shop"})]);
+        assert_eq!(document.pools["shop"]["silence_ms"], SILENCE_MS);
         document.edit("shop", RouteEdit::RemoveAll).unwrap();
         document.edit("old", RouteEdit::RemoveAll).unwrap();
         assert_eq!(json!(document), original);
