@@ -115,7 +115,7 @@ impl ConsoleContext {
             LiveView::Overview(charts) => {
                 checks.refresh();
                 self.host.shared::<TrafficDemand>().renew();
-                overview::render_overview(scene, checks, *charts, self.host.node())
+                overview::render_overview(scene, checks, *charts, &self.host)
             }
             LiveView::Shards { sought } => shards::render_shard_map(scene, *sought),
             LiveView::Static => html! {},

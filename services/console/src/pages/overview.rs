@@ -15,7 +15,7 @@ use cluster_health::ValueStorageStatus;
 use common::sort::SortIndirect;
 use maud::{Markup, html};
 use proto::{GroupId, NodeId, shard_of};
-use service_host::NodeState;
+use service_host::{Host, NodeState};
 use std::cmp::Reverse;
 use std::time::Duration;
 
@@ -38,14 +38,14 @@ fn node_actions(state: NodeState) -> &'static [(&'static str, &'static str)] {
     }
 }
 
-/// The page's content, for node `own`.
+/// The page's content, for the node of `host`.
 pub(crate) fn render_overview(
     scene: &ClusterViewSnapshot,
     checks: &CallerHealthChecks,
     charts: ChartSource,
-    own: NodeId,
+    host: &Host,
 ) -> Markup {
-    let (fleet, report) = (&scene.fleet, checks.report());
+    let (fleet, report, own) = (&scene.fleet, checks.report(), host.node());
     html! {
         (problems::render_headline(fleet, &report))
         @if let Some(timeline) = &scene.write_probe {
@@ -57,7 +57,7 @@ pub(crate) fn render_overview(
             (problems::render_problems(&report))
             section { (render_cluster_table(scene, own)) }
         }
-        section { (traffic::render_traffic(scene, checks.stored_traffic(), charts, own)) }
+        section { (traffic::render_traffic(scene, checks.stored_traffic(), charts, host)) }
         @if scene.events.newest_first().next().is_some() {
             section.moments {
                 h2 { "Recent events" }

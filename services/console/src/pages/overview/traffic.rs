@@ -6,7 +6,7 @@ use crate::cluster_poller::ClusterViewSnapshot;
 use crate::history::{TrafficPoint, WINDOW_MS};
 use crate::stored_traffic::{RANGE_MS, STEP_MS, StoredTraffic};
 use maud::{Markup, html};
-use proto::NodeId;
+use service_host::Host;
 use service_host::html::{copyable, empty_state};
 
 /// A young cluster's charts grow by this much at a time.
@@ -26,7 +26,7 @@ pub(super) fn render_traffic(
     scene: &ClusterViewSnapshot,
     stored: Option<CheckResult<StoredTraffic>>,
     source: ChartSource,
-    own: NodeId,
+    host: &Host,
 ) -> Markup {
     let remark = match (source, stored) {
         (ChartSource::Live, _) => html! { a href="/#traffic" { "Show the last hour" } },
@@ -36,12 +36,12 @@ pub(super) fn render_traffic(
             let is_idle = scene.history.has_no_traffic()
                 && stored.services.is_empty()
                 && stored.points.iter().all(|point| point.per_second == 0.0);
-            return if is_idle { render_first_step(scene, own) } else { render_stored_charts(&stored) };
+            return if is_idle { render_first_step(scene, host) } else { render_stored_charts(&stored) };
         }
     };
     let axis = TimeAxis { end_ms: scene.at_ms, range_ms: WINDOW_MS, gap_ms: LIVE_GAP_MS };
     html! {
-        @if scene.history.has_no_traffic() { (render_first_step(scene, own)) } @else { (render_charts(scene.history.points(), axis)) }
+        @if scene.history.has_no_traffic() { (render_first_step(scene, host)) } @else { (render_charts(scene.history.points(), axis)) }
         p.small.soft.below { "HTTP API requests, sampled each second while this page is open. " (remark) }
     }
 }
@@ -69,10 +69,10 @@ fn render_charts<'a>(
     html! { div.charts #traffic { (render_rate_chart(points.clone(), axis)) (render_latency_chart(points, axis)) } }
 }
 
-fn render_first_step(scene: &ClusterViewSnapshot, own: NodeId) -> Markup {
-    let own = scene.fleet.nodes.iter().find(|node| node.id == own);
-    let command =
-        own.map(|node| copyable(&format!("curl -X PUT -d hello http://{}/v1/kv/greeting", node.http)));
+fn render_first_step(scene: &ClusterViewSnapshot, host: &Host) -> Markup {
+    let own = scene.fleet.nodes.iter().find(|node| node.id == host.node());
+    let endpoint = own.and_then(|node| host.endpoint(None, &node.http, &node.http));
+    let command = endpoint.map(|at| copyable(&format!("{} -X PUT -d hello", at.curl("/v1/kv/greeting"))));
     empty_state(
         "No requests yet. Their rate and latency appear here after the first:",
         command.unwrap_or_default(),
