@@ -5,7 +5,7 @@
 #   docker compose -f deploy/compose.yaml down             stops them; `down -v` deletes their data, too
 #
 # The first start builds the image with the profile quick, in about a quarter of an hour on two CPUs. It leaves the services
-# unoptimised; to measure them, add BUILD_PROFILE=release to deploy/.env and run `up --build`.
+# unoptimised; to measure them, add FLOTILLA_PROFILE=release to deploy/.env and run `up --build`.
 #
 # To add Prometheus (http://127.0.0.1:9090), Grafana (http://127.0.0.1:3000), this directory's alerts and dashboards,
 # and Jaeger for request traces (http://127.0.0.1:16686), run this before the first start:
@@ -79,8 +79,7 @@ services:
     build:
       context: ..
       dockerfile: deploy/Dockerfile
-      # An older .env has FLOTILLA_PROFILE. Set BUILD_PROFILE if that variable names a cluster's profile in your shell.
-      args: { PROFILE: "${BUILD_PROFILE:-${FLOTILLA_PROFILE:-quick}}" }
+      args: { PROFILE: "${FLOTILLA_PROFILE:-quick}" }
     environment: { <<: *settings, FLOTILLA_NODE: 1, FLOTILLA_SERVICES_KAFKA_ADVERTISE: "external=127.0.0.1:7231" }
     ports:
       - 127.0.0.1:7101:7101
