@@ -112,12 +112,12 @@ pub(super) struct CopyTracker {
     /// The changes in each shard since it was exported. Not replicated: a replica that was restored from a snapshot since
     /// then has none.
     exports: Mutex<BTreeMap<ShardId, ChangesSinceExport>>,
-    room: Mutex<CopyRoom>,
+    room: Mutex<ShardCopyMemoryBudget>,
 }
 
 /// How far the changed keys of all copies may grow until the node next measures its memory.
 #[derive(Debug, Default)]
-struct CopyRoom {
+struct ShardCopyMemoryBudget {
     /// `None` without a limit.
     bytes_max: Option<usize>,
     taken_bytes: usize,
@@ -169,7 +169,11 @@ impl CopyTracker {
     /// Returns whether the previous room was exceeded.
     pub(super) fn renew_room(&self, bytes: usize) -> bool {
         let mut room = self.room.lock().unwrap_or_else(PoisonError::into_inner);
-        std::mem::replace(&mut *room, CopyRoom { bytes_max: Some(bytes), ..CopyRoom::default() }).was_exceeded
+        std::mem::replace(
+            &mut *room,
+            ShardCopyMemoryBudget { bytes_max: Some(bytes), ..ShardCopyMemoryBudget::default() },
+        )
+        .was_exceeded
     }
 
     /// Aborts all copies unless they have room for `bytes` more. They are freed at once: the running command may need their memory.
@@ -187,7 +191,8 @@ impl CopyTracker {
         if room.taken_bytes > with_exports {
             // The next copies may take what these had. The room that was left would abort them at once.
             let bytes_max = bytes_max.max(self.allocated_bytes());
-            let room = CopyRoom { bytes_max: Some(bytes_max), taken_bytes: 0, was_exceeded: true };
+            let room =
+                ShardCopyMemoryBudget { bytes_max: Some(bytes_max), taken_bytes: 0, was_exceeded: true };
             *self = Self { begun: self.begun, room: Mutex::new(room), ..Self::default() };
         }
     }

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep};
 
 /// Runs until it is dropped.
 pub(crate) async fn run(leadership: Arc<LeaderTransferHandler>) {
-    let (mut waits, timeout) = (RequestWaits::default(), leadership.probe_timeout());
+    let (mut waits, timeout) = (CommitWaitTracker::default(), leadership.probe_timeout());
     loop {
         waits.allowance = (leadership.usual_round_trip() + EXCESS_MIN).saturating_sub(WAIT_MAX);
         sleep_aligned(waits.interval()).await;
@@ -68,14 +68,14 @@ struct PendingEntry {
 }
 
 #[derive(Default)]
-struct RequestWaits {
+struct CommitWaitTracker {
     /// For each group that this node leads, the oldest first. None is added once that has waited for [`WAIT_MAX`].
     entries: BTreeMap<GroupId, VecDeque<PendingEntry>>,
     /// How much longer than [`WAIT_MAX`] a healthy commit may take. That part is no wait.
     allowance: Duration,
 }
 
-impl RequestWaits {
+impl CommitWaitTracker {
     /// The probe and the election then take most of the 5 s. That leaves no time for a long interval, nor for an echo before the probe.
     fn is_quorum_distant(&self) -> bool {
         !self.allowance.is_zero()

@@ -5,8 +5,8 @@ use crate::health::{
     empty_mesh_list, is_for_peer, matches_node_meta, matches_query, near_node, query_service_instances,
 };
 use crate::listing::{
-    ListingPart, ListingScope, NAME_OVERHEAD_BYTES, ObjectListing, RankedMembers, encode_pages, filter_rows,
-    find_node, query_array,
+    CatalogListingPage, ListingScope, NAME_OVERHEAD_BYTES, ObjectListing, RankedMembers, encode_pages,
+    filter_rows, find_node, query_array,
 };
 use crate::permission::RegistrationFilter;
 use crate::query::ConsulQueryParams;
@@ -62,7 +62,7 @@ async fn list_nodes(
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
     let (near, here) = (near_node(&params, &caller), visitor.local.ip());
     let own_near = near.map(str::to_owned);
-    let encode = move |part: ListingPart<'_>| {
+    let encode = move |part: CatalogListingPage<'_>| {
         let mut names = part.nodes.clone();
         names.retain(|name| matches_node_meta(part.params, name, part.known) && !is_for_peer(part.params));
         names.sort_indirect_by_key(|name| own_near.as_deref() != Some(*name));

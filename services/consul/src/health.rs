@@ -1,7 +1,7 @@
 //! `/v1/health`: the health of service instances and nodes.
 
 use crate::caller::CallerMachine;
-use crate::listing::{ListingPart, ListingScope, query_array};
+use crate::listing::{CatalogListingPage, ListingScope, query_array};
 use crate::query::ConsulQueryParams;
 use crate::response::{BlockingQueryResponse, ConsulApiError};
 use crate::rows::{
@@ -33,7 +33,7 @@ pub(crate) async fn empty_mesh_list(
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
     params.filter_expression()?;
     let scope = ListingScope::Instances(RegistryQueryScope::Service("connect"));
-    query_array(&state, &params, scope, None, Arc::new(|_: ListingPart<'_>| Ok(Vec::new()))).await
+    query_array(&state, &params, scope, None, Arc::new(|_: CatalogListingPage<'_>| Ok(Vec::new()))).await
 }
 
 /// A boolean parameter, spelled as Go reads it. Without a value it is true.
@@ -72,8 +72,8 @@ pub(crate) async fn query_service_instances(
     );
     let near = near_node(params, caller);
     let own_near = near.map(str::to_owned);
-    let encode = move |part: ListingPart<'_>| {
-        let ListingPart { params, known, .. } = part;
+    let encode = move |part: CatalogListingPage<'_>| {
+        let CatalogListingPage { params, known, .. } = part;
         let named = known.programs.iter().filter(|program| {
             program.instance.service.to_lowercase() == name && allowed.includes(&program.instance.service)
         });
@@ -144,8 +144,8 @@ async fn list_service_checks(
 }
 
 /// The checks of the nodes that `is_meant` accepts, and of their services.
-fn checks_on_nodes(part: &ListingPart<'_>, is_meant: impl Fn(&str) -> bool) -> Vec<Value> {
-    let ListingPart { params, known, .. } = *part;
+fn checks_on_nodes(part: &CatalogListingPage<'_>, is_meant: impl Fn(&str) -> bool) -> Vec<Value> {
+    let CatalogListingPage { params, known, .. } = *part;
     if is_for_peer(params) {
         return Vec::new();
     }
@@ -166,7 +166,7 @@ async fn list_checks_in_state(
     }
     let near = near_node(&params, &caller);
     let own_near = near.map(str::to_owned);
-    let encode = move |part: ListingPart<'_>| {
+    let encode = move |part: CatalogListingPage<'_>| {
         let mut rows = checks_on_nodes(&part, |node| matches_node_meta(part.params, node, part.known));
         rows.retain(|check| status == "any" || check["Status"] == status.as_str());
         if let Some(near) = own_near.as_deref() {
@@ -184,7 +184,7 @@ async fn list_node_checks(
     params: ConsulQueryParams,
 ) -> Result<BlockingQueryResponse, ConsulApiError> {
     let machine = caller.node.clone();
-    let encode = move |part: ListingPart<'_>| {
+    let encode = move |part: CatalogListingPage<'_>| {
         let mut rows = checks_on_nodes(&part, |node| Some(node) == part.found_node);
         // To each caller, the agent's node is its own machine.
         if part.nodes == [NODE] && machine != NODE && !is_for_peer(part.params) {

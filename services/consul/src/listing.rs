@@ -19,7 +19,7 @@ pub(crate) const NAME_OVERHEAD_BYTES: usize = 96;
 type EncodedRows = Result<Vec<String>, ConsulApiError>;
 
 /// Renders the rows of a part's nodes and instances.
-type PartEncoder = Arc<dyn Fn(ListingPart<'_>) -> EncodedRows + Send + Sync>;
+type PartEncoder = Arc<dyn Fn(CatalogListingPage<'_>) -> EncodedRows + Send + Sync>;
 
 /// The members that a page adds to an object, each with a rank. Among those with one name, the last of the highest rank wins.
 pub(crate) type RankedMembers = Result<Vec<(u8, Value)>, ConsulApiError>;
@@ -36,7 +36,7 @@ pub(crate) enum ListingScope<'a> {
 }
 
 /// The whole registry, or a page of nodes or of instances.
-pub(crate) struct ListingPart<'a> {
+pub(crate) struct CatalogListingPage<'a> {
     pub(crate) params: &'a ConsulQueryParams,
     /// The nodes whose own rows belong to this part.
     pub(crate) nodes: Vec<&'a str>,
@@ -55,7 +55,7 @@ pub(crate) struct ObjectListing<'a> {
     pub(crate) members_of: MemberRenderer,
 }
 
-impl ListingPart<'_> {
+impl CatalogListingPage<'_> {
     /// The rows that match the request's filter. Only one at a time exists as a tree.
     pub(crate) fn encode(&self, rows: &mut dyn Iterator<Item = Value>) -> EncodedRows {
         let (filter, mut encoded, mut bytes) = (self.params.filter_expression()?, Vec::new(), 0);
@@ -148,7 +148,8 @@ pub(crate) async fn query_array(
                 (Vec::from_iter(found), found)
             }
         };
-        let part = ListingPart { params, nodes, known, found_node, bytes_max: state.whole_bytes_max() };
+        let part =
+            CatalogListingPage { params, nodes, known, found_node, bytes_max: state.whole_bytes_max() };
         encode(part).map(|rows| format!("[{}]", rows.join(",")))
     };
     let of = if let ListingScope::Instances(of) = scope { of } else { RegistryQueryScope::All };
@@ -215,7 +216,13 @@ async fn read_array(
     };
     Ok(JsonListing::array(encode_pages(parts, move |(nodes, known)| {
         let (nodes, found_node) = (nodes.iter().map(String::as_str).collect(), found.as_deref());
-        encode(ListingPart { params: &params, nodes, known: &known, found_node, bytes_max: usize::MAX })
+        encode(CatalogListingPage {
+            params: &params,
+            nodes,
+            known: &known,
+            found_node,
+            bytes_max: usize::MAX,
+        })
     })))
 }
 

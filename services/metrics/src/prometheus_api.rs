@@ -53,7 +53,7 @@ enum Endpoint {
 }
 
 /// A request that waits holds only its body, which the budget counts, and no copy of it.
-struct ApiRequest {
+struct PrometheusApiRequest {
     endpoint: Endpoint,
     host: Host,
     hidden: HiddenNodeMetrics,
@@ -163,7 +163,7 @@ impl Endpoint {
         uri: Uri,
         form: Bytes,
     ) -> Response {
-        let request = ApiRequest {
+        let request = PrometheusApiRequest {
             endpoint: self,
             host,
             hidden: HiddenNodeMetrics::for_caller(&caller),
@@ -188,7 +188,7 @@ impl Endpoint {
     }
 }
 
-impl ApiRequest {
+impl PrometheusApiRequest {
     fn parse(&self) -> Result<Parameters, ApiError> {
         Parameters::parse(self.uri.query().unwrap_or_default(), &self.form, self.endpoint.parameters())
     }

@@ -23,7 +23,7 @@ use std::sync::Arc;
 const PART_BYTES_MIN: u64 = 5 << 20;
 
 /// A part as the client lists it.
-struct ListedPart {
+struct ClientListedUploadPart {
     number: u32,
     md5: [u8; 16],
     checksum: Option<Checksum>,
@@ -46,7 +46,7 @@ pub(crate) async fn complete_upload(request: &Arc<S3Request>, body: Body) -> Res
 async fn complete(
     request: Arc<S3Request>,
     path: ObjectPath,
-    listed: Vec<ListedPart>,
+    listed: Vec<ClientListedUploadPart>,
 ) -> Result<(HeaderMap, XmlWriter), S3Error> {
     let upload = find_upload(&request, path).await?;
     let claims = ObjectClaims::parse(&request, &upload)?;
@@ -70,9 +70,9 @@ async fn complete(
     Ok((headers, xml))
 }
 
-fn parse_parts(document: &[u8]) -> Result<Vec<ListedPart>, S3Error> {
+fn parse_parts(document: &[u8]) -> Result<Vec<ClientListedUploadPart>, S3Error> {
     let document = Element::parse(document, "CompleteMultipartUpload")?;
-    let parts = document.allow_only(&["Part"])?.children("Part").map(ListedPart::parse);
+    let parts = document.allow_only(&["Part"])?.children("Part").map(ClientListedUploadPart::parse);
     let parts = parts.collect::<Result<Vec<_>, _>>()?;
     if parts.is_empty() {
         return Err(malformed_xml("it lists no part"));
@@ -81,7 +81,7 @@ fn parse_parts(document: &[u8]) -> Result<Vec<ListedPart>, S3Error> {
     if is_ascending { Ok(parts) } else { Err(Error::InvalidPartOrder.into()) }
 }
 
-impl ListedPart {
+impl ClientListedUploadPart {
     fn parse(part: &Element) -> Result<Self, S3Error> {
         let number = part.required("PartNumber")?.value()?;
         let etag = part.required("ETag")?.text().trim().trim_matches('"');
@@ -104,8 +104,8 @@ impl ListedPart {
 }
 
 /// The stored parts that the client lists.
-fn select_parts<'a>(stored: &'a [Part], listed: &[ListedPart]) -> Result<Vec<&'a Part>, Error> {
-    let select = |listed: &ListedPart| {
+fn select_parts<'a>(stored: &'a [Part], listed: &[ClientListedUploadPart]) -> Result<Vec<&'a Part>, Error> {
+    let select = |listed: &ClientListedUploadPart| {
         let index = stored.binary_search_by_key(&listed.number, |part| part.number).ok();
         let matches = |part: &&Part| {
             part.md5 == listed.md5

@@ -5,7 +5,7 @@ use futures_util::future::join_all;
 use service_host::{BudgetHolder, MemoryClass, RequestMemory};
 use service_lines::{Direction, LineQuery, LineStore, NewLine, Severity};
 use service_logql::{
-    EntryRange, ListedPart, ListingPage, LogqlQuery, MetricQuery, StreamListing, StreamSelector,
+    EntryRange, ListingPage, LogqlQuery, MetricQuery, StreamListing, StreamListingProjection, StreamSelector,
 };
 use service_promql::{QUERY_TIMEOUT, QueryError, QueryResult};
 use service_series::MemoryMeter;
@@ -269,9 +269,10 @@ async fn listings_come_in_pages() {
         nodes.append(1, program, &["line"]).await;
     }
     let (store, meter, duration) = (nodes.store(1), meter(), Duration::from_secs(3_600));
-    for (part, label) in
-        [(ListedPart::Streams, "program"), (ListedPart::LabelValues("program".into()), "__name__")]
-    {
+    for (part, label) in [
+        (StreamListingProjection::Streams, "program"),
+        (StreamListingProjection::LabelValues("program".into()), "__name__"),
+    ] {
         let (mut next, mut pages) = (Some(ListingPage::default()), Vec::new());
         while let Some(mut page) = next {
             page.part = part.clone();

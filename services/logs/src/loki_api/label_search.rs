@@ -15,7 +15,7 @@ use serde::Deserialize;
 use serde_json::json;
 use service_host::{BudgetHolder, Host, ParameterDoc};
 use service_lines::LineStore;
-use service_logql::{ListedPart, ListingPage, StreamListing, StreamSelector, StreamVolume};
+use service_logql::{ListingPage, StreamListing, StreamListingProjection, StreamSelector, StreamVolume};
 use service_promql::QueryError;
 use service_segments::run_blocking;
 use service_series::{MemoryMeter, PageSize};
@@ -62,7 +62,10 @@ pub(super) async fn list_label_names(
     Extension(holder): Extension<BudgetHolder>,
     Query(request): Query<StreamsQuery>,
 ) -> Result<Response, ApiError> {
-    StreamSearch::new(&host, request, Vec::new()).await?.respond(host, holder, ListedPart::LabelNames).await
+    StreamSearch::new(&host, request, Vec::new())
+        .await?
+        .respond(host, holder, StreamListingProjection::LabelNames)
+        .await
 }
 
 pub(super) async fn list_label_values(
@@ -73,7 +76,7 @@ pub(super) async fn list_label_values(
 ) -> Result<Response, ApiError> {
     StreamSearch::new(&host, request, Vec::new())
         .await?
-        .respond(host, holder, ListedPart::LabelValues(name))
+        .respond(host, holder, StreamListingProjection::LabelValues(name))
         .await
 }
 
@@ -103,7 +106,10 @@ pub(super) async fn list_series(
             return Err(ApiError::invalid_parameter(&name, &why));
         }
     }
-    StreamSearch::new(&host, request, selectors).await?.respond(host, holder, ListedPart::Streams).await
+    StreamSearch::new(&host, request, selectors)
+        .await?
+        .respond(host, holder, StreamListingProjection::Streams)
+        .await
 }
 
 pub(super) async fn show_stats(
@@ -179,7 +185,7 @@ impl StreamSearch {
         mut self,
         host: Host,
         holder: BudgetHolder,
-        part: ListedPart,
+        part: StreamListingProjection,
     ) -> Result<Response, ApiError> {
         self.page.part = part;
         respond_in_pages(host, holder, Box::new(self)).await
@@ -193,7 +199,7 @@ impl StreamSearch {
     ) -> Result<(Response, Option<Self>), ApiError> {
         let (listing, next) = self.load(host, meter, LISTING_DURATION, size).await?;
         let (is_first, is_last) = (self.page.is_first(), next.is_none());
-        let lists_streams = matches!(self.page.part, ListedPart::Streams);
+        let lists_streams = matches!(self.page.part, StreamListingProjection::Streams);
         let write = move |out: &mut JsonWriter| {
             // All of it moves here, so that it stays counted as long as this thread runs.
             let listing = &listing;

@@ -20,7 +20,7 @@ pub(super) struct PageCursor {
 }
 
 /// A page's place in the response's array.
-pub(super) struct PageFrame {
+pub(super) struct ResultPagePosition {
     pub(super) is_first: bool,
     pub(super) starts_with_comma: bool,
     /// How many of its items are within the request's limit.
@@ -41,7 +41,7 @@ impl PageCursor {
         limit: usize,
         end: Option<Arc<str>>,
         mut warnings: Vec<String>,
-    ) -> PageFrame {
+    ) -> ResultPagePosition {
         let items = found.min(limit - self.sent_items);
         let (is_first, starts_with_comma) = (self.after.is_none(), self.sent_items > 0 && items > 0);
         warnings.retain(|warning| !self.warnings.contains(warning));
@@ -50,6 +50,6 @@ impl PageCursor {
         self.sent_items += items;
         self.after = end.filter(|_| found == items);
         let final_warnings = self.after.is_none().then(|| self.warnings.clone());
-        PageFrame { is_first, starts_with_comma, items, final_warnings }
+        ResultPagePosition { is_first, starts_with_comma, items, final_warnings }
     }
 }

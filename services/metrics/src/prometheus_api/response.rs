@@ -3,7 +3,7 @@
 //! A response takes its memory out of its request's meter, and keeps it until the connection has sent the last byte.
 
 use super::error::ApiError;
-use super::paging::PageFrame;
+use super::paging::ResultPagePosition;
 use axum::Extension;
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
@@ -103,7 +103,7 @@ pub(super) fn success(meter: &MemoryMeter, data: &impl Serialize) -> Result<Resp
 pub(super) fn list_response(
     meter: &MemoryMeter,
     items: &BTreeSet<impl Serialize + Ord>,
-    frame: &PageFrame,
+    frame: &ResultPagePosition,
 ) -> Result<Response, ApiError> {
     let bytes = json_bytes(items) + ENVELOPE_BYTES_MAX;
     let (reservation, mut out) = (ResponseMemoryPermit::new(meter, bytes)?, Vec::with_capacity(bytes));
@@ -131,7 +131,7 @@ pub(super) fn json_bytes(value: &impl Serialize) -> usize {
 /// A page of the result of an instant query at `time_ms`.
 pub(super) async fn instant_response(
     result: QueryResult,
-    frame: PageFrame,
+    frame: ResultPagePosition,
     time_ms: i64,
     slot: &BlockingWorkPermit,
     meter: &MemoryMeter,
@@ -162,7 +162,7 @@ pub(super) async fn instant_response(
 /// A page of a matrix.
 pub(super) async fn matrix_response(
     matrix: Matrix,
-    frame: PageFrame,
+    frame: ResultPagePosition,
     slot: &BlockingWorkPermit,
     meter: &MemoryMeter,
 ) -> Result<Response, ApiError> {
@@ -193,11 +193,11 @@ struct SeriesWriter {
     /// How many samples of the first series are written.
     written: usize,
     /// What comes before the series is cleared once it is written.
-    frame: PageFrame,
+    frame: ResultPagePosition,
 }
 
 impl SeriesWriter {
-    fn new(mut matrix: Matrix, frame: PageFrame, layout: &'static ResultLayout) -> Self {
+    fn new(mut matrix: Matrix, frame: ResultPagePosition, layout: &'static ResultLayout) -> Self {
         matrix.truncate(frame.items);
         matrix.shrink_to_fit();
         Self { layout, series: matrix.into(), written: 0, frame }
@@ -308,7 +308,7 @@ mod tests {
         MemoryMeter::new(&RequestMemory::with_capacity(800 << 20).account("test", MemoryClass::Read))
     }
 
-    fn only_page(items: usize) -> PageFrame {
+    fn only_page(items: usize) -> ResultPagePosition {
         PageCursor::default().advance(items, usize::MAX, None, Vec::new())
     }
 

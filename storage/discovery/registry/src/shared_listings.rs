@@ -45,7 +45,7 @@ struct SharedQuery<T, E> {
 }
 
 /// One caller's part in a shared query. The last one to be dropped removes the query.
-struct QueryMembership<'a, T, E> {
+struct SharedQueryCallerGuard<'a, T, E> {
     listings: &'a SharedListings<T, E>,
     key: &'a str,
     query: Arc<SharedQuery<T, E>>,
@@ -89,13 +89,13 @@ impl<T: Clone, E: Clone + From<Error>> SharedListings<T, E> {
         result.insert(read_within_memory(account, read).await).clone()
     }
 
-    fn join<'a>(&'a self, key: &'a str) -> QueryMembership<'a, T, E> {
+    fn join<'a>(&'a self, key: &'a str) -> SharedQueryCallerGuard<'a, T, E> {
         let new_query =
             || Arc::new(SharedQuery { callers: 0.into(), reads_begun: 0.into(), result: Mutex::new(None) });
         let mut queries = self.queries.lock();
         let query = queries.entry(key.to_owned()).or_insert_with(new_query).clone();
         query.callers.fetch_add(1, SeqCst);
-        QueryMembership { listings: self, key, query }
+        SharedQueryCallerGuard { listings: self, key, query }
     }
 }
 
@@ -146,7 +146,7 @@ async fn read_within_memory<'a, T, E: From<Error>>(
     }
 }
 
-impl<T, E> Drop for QueryMembership<'_, T, E> {
+impl<T, E> Drop for SharedQueryCallerGuard<'_, T, E> {
     fn drop(&mut self) {
         let mut queries = self.listings.queries.lock();
         if self.query.callers.fetch_sub(1, SeqCst) == 1 {

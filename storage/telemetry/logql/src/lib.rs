@@ -49,5 +49,5 @@ pub use metric_query::MetricQuery;
 pub use parser::LogqlQuery;
 pub use selector::StreamSelector;
 #[doc(hidden)]
-pub use stream_listing::{ListedPart, ListingPage};
+pub use stream_listing::{ListingPage, StreamListingProjection};
 pub use stream_listing::{StreamListing, StreamVolume};

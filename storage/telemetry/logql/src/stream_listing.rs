@@ -41,7 +41,7 @@ pub struct StreamListing {
 /// What a listing keeps of each stream. It holds a label's name or value as labels that consist of that metric name.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
-pub enum ListedPart {
+pub enum StreamListingProjection {
     /// All its labels.
     #[default]
     Streams,
@@ -55,7 +55,7 @@ pub enum ListedPart {
 #[derive(Clone, Debug, Default)]
 pub struct ListingPage {
     /// What is listed.
-    pub part: ListedPart,
+    pub part: StreamListingProjection,
     after: Option<Labels>,
     earlier_items: usize,
     follows_partial_page: bool,
@@ -151,9 +151,11 @@ impl StreamCollector {
         for (labels, volume) in streams.into_values().flatten() {
             let named = |text: &str| Labels::from_pairs([(NAME_LABEL, text)]);
             let items = match &self.page.part {
-                ListedPart::Streams => vec![labels],
-                ListedPart::LabelNames => Vec::from_iter(labels.iter().map(|(name, _)| named(name))),
-                ListedPart::LabelValues(name) => Vec::from_iter(labels.get(name).map(named)),
+                StreamListingProjection::Streams => vec![labels],
+                StreamListingProjection::LabelNames => {
+                    Vec::from_iter(labels.iter().map(|(name, _)| named(name)))
+                }
+                StreamListingProjection::LabelValues(name) => Vec::from_iter(labels.get(name).map(named)),
             };
             items.into_iter().try_for_each(|item| self.insert(item, volume))?;
         }

@@ -42,7 +42,8 @@ async fn aborted_copies_lose_no_change() {
         let mut gate = world.gate(point, route.shard);
         world.move_shard(route.shard, route.to).await;
         gate.reached().await;
-        let mut backup = Backup::begin(&world, route.source_leader, route.from, dice.random()).await;
+        let mut backup =
+            InflightReplicaBackup::begin(&world, route.source_leader, route.from, dice.random()).await;
         for _ in 0..dice.random_range(0..VALUES) {
             backup.fetch_chunk().await.unwrap();
         }
@@ -74,7 +75,8 @@ async fn aborted_copies_lose_no_change() {
             })
             .await;
 
-        let mut backup = Backup::begin(&world, route.destination_leader, route.to, dice.random()).await;
+        let mut backup =
+            InflightReplicaBackup::begin(&world, route.destination_leader, route.to, dice.random()).await;
         backup.fetch_rest().await;
         backup.send(BackupStep::End(backup.copy)).await;
         for (key, value) in &expected {
@@ -95,7 +97,7 @@ async fn abort_copies(world: &World, route: Route, copy: u64) {
             .is_some_and(|view| matches!(view.state, ShardState::Serving { .. }))
     };
     let other = (0..SHARDS).find(|shard| *shard != route.shard && is_served(shard)).unwrap();
-    let mut backup = Backup::begin(world, node, route.from, copy).await;
+    let mut backup = InflightReplicaBackup::begin(world, node, route.from, copy).await;
     backup.fetch_rest().await;
     let watch = world.watch(node).unwrap();
     for key in filler_keys(other).take(100) {
@@ -118,7 +120,7 @@ async fn write(client: &NodeHttpClient, key: &str, value: Option<&[u8]>) {
 }
 
 /// A backup of one replica.
-struct Backup {
+struct InflightReplicaBackup {
     client: NodeHttpClient,
     node: NodeId,
     group: GroupId,
@@ -127,7 +129,7 @@ struct Backup {
     values: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
-impl Backup {
+impl InflightReplicaBackup {
     async fn begin(world: &World, node: u64, group: u64, copy: u64) -> Self {
         let (client, copy) = (world.fleet.http_client(node), ShardCopyId(copy));
         let backup = Self {
