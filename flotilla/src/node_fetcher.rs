@@ -1,6 +1,7 @@
 //! Reads the status and other pages of nodes over HTTP.
 
 use cluster_health::NodeHttpFetcher;
+use reqwest::StatusCode;
 use serde_json::Value;
 use service_cli::cause::RequestFailureCause;
 use service_cli::{ConnectionAdvice, Failure, credentials};
@@ -44,13 +45,29 @@ impl NodeHttpFetcher for ReqwestNodeFetcher {
             return Err(cause);
         }
         if !status.is_success() {
-            let problem: Value = serde_json::from_slice(&body).unwrap_or_default();
-            let detail = problem["detail"].as_str().map(|detail| format!(": {detail}")).unwrap_or_default();
-            return Err(RequestFailureCause {
-                why: format!("answered {status}{detail}"),
-                remedy: ConnectionAdvice::for_status(status),
-            });
+            return Err(refusal_cause(status, &body));
         }
         Ok(body)
+    }
+}
+
+/// The node's own words, or the status if it gives none.
+fn refusal_cause(status: StatusCode, body: &[u8]) -> RequestFailureCause {
+    let problem: Value = serde_json::from_slice(body).unwrap_or_default();
+    RequestFailureCause {
+        why: problem["detail"].as_str().map_or_else(|| format!("answered {status}"), str::to_owned),
+        remedy: ConnectionAdvice::for_status(status),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reason_replaces_the_status() {
+        let cause = refusal_cause(StatusCode::UNAUTHORIZED, br#"{"detail":"no token"}"#);
+        assert_eq!((cause.why.as_str(), cause.remedy), ("no token", Some(ConnectionAdvice::Token)));
+        assert_eq!(refusal_cause(StatusCode::BAD_GATEWAY, b"<html>").why, "answered 502 Bad Gateway");
     }
 }

@@ -16,7 +16,7 @@ pub(crate) use v4::{CONTENT_SHA256, ChunkSignatureVerifier, UNSIGNED_PAYLOAD};
 use crate::error::{ErrorCode, S3Error};
 use crate::query::Query;
 use crate::unsigned;
-use access::{Caller, TokenMode};
+use access::{Caller, LoginProtocol, TokenMode};
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use futures_util::FutureExt;
@@ -81,6 +81,12 @@ async fn admit(
         return Ok(AuthenticatedCaller { caller, authorizer: None, chunk_verifier: None });
     };
     let keys = host.authenticator().s3_keys(&claim.access_key_id)?;
+    let expiry_error = |code| {
+        let proves = |secret: &[u8]| claim.proof.verify(&String::from_utf8_lossy(secret)).is_some();
+        let error =
+            host.authenticator().expired_login_error(LoginProtocol::S3, &claim.access_key_id, &proves)?;
+        Some(S3Error::new(code, error.message))
+    };
     if keys.is_empty() {
         // The message does not repeat the id, because users put secrets there by mistake.
         let why = match host.authenticator().lacks_signing_key() {
@@ -90,13 +96,15 @@ async fn admit(
             }
             false => "the access key id is unknown, or its token was revoked or has expired",
         };
-        return Err(S3Error::new(ErrorCode::InvalidAccessKeyId, why));
+        let code = ErrorCode::InvalidAccessKeyId;
+        return Err(expiry_error(code).unwrap_or_else(|| S3Error::new(code, why)));
     }
     let signer = keys
         .into_iter()
         .find_map(|(caller, key)| Some((caller, claim.proof.verify(&key.secret_access_key)?)));
-    let (caller, VerifiedSignature { chunk_verifier }) =
-        signer.ok_or_else(|| claim.proof.mismatch_error())?;
+    let (caller, VerifiedSignature { chunk_verifier }) = signer.ok_or_else(|| {
+        expiry_error(ErrorCode::SignatureDoesNotMatch).unwrap_or_else(|| claim.proof.mismatch_error())
+    })?;
     claim.validity.check(now_s(host).await?)?;
     authorizer.authorize(&caller)?;
     Ok(AuthenticatedCaller { caller, authorizer: Some(authorizer.clone()), chunk_verifier })

@@ -106,6 +106,22 @@ impl TokenSecretTable {
             |secret: &&TokenHolderWithExpiry| secret.until_ms.is_none_or(|until_ms| self.now_ms < until_ms);
         self.secrets.get(name).into_iter().flatten().filter(is_valid)
     }
+
+    /// The refusal for a caller who `holds` an expired secret of the token `name`. No other caller learns that it exists.
+    fn expiry_error(&self, name: &str, holds: &dyn Fn(&TokenHolderWithExpiry) -> bool) -> Option<Error> {
+        let mut newest_first = self.secrets.get(name)?.iter().rev();
+        let until_ms = newest_first
+            .find_map(|secret| secret.until_ms.filter(|ms| *ms <= self.now_ms && holds(secret)))?;
+        let time = jiff::Timestamp::from_second((until_ms / 1_000).cast_signed()).ok()?;
+        let advice = match self.valid_secrets(name).next() {
+            Some(_) => "use the one that has replaced it",
+            None => "an admin must rotate the token",
+        };
+        Some(Error::new(
+            Code::Unauthorized,
+            format!("this secret of the token {name} expired at {time}: {advice}"),
+        ))
+    }
 }
 
 /// A secret with its expiry.
@@ -262,11 +278,11 @@ impl Authenticator {
             return Ok(own.clone());
         }
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
-        let mut holders = known.as_ref().ok_or_else(tokens_not_loaded_error)?.valid_holders(token.name());
-        holders
-            .find(|holder| holder.digest.is(&digest))
-            .cloned()
-            .ok_or_else(|| unknown_token_error(token.name()))
+        let (known, name) = (known.as_ref().ok_or_else(tokens_not_loaded_error)?, token.name());
+        known.valid_holders(name).find(|holder| holder.digest.is(&digest)).cloned().ok_or_else(|| {
+            let expired = known.expiry_error(name, &|secret| secret.holder.digest.is(&digest));
+            expired.filter(|_| !name.starts_with(NODE_PREFIX)).unwrap_or_else(|| unknown_token_error(name))
+        })
     }
 
     /// The valid S3 keys with this id, each with the caller whom its signature identifies: none if the id is unknown, and two
@@ -488,7 +504,7 @@ fn unknown_token_error(name: &str) -> Error {
         true => Error::new(Code::Unavailable, format!("this token of {name} is not known here yet")),
         false => {
             let why = format!(
-                "the token {name} is unknown, was revoked or has expired; a restored token may be paused: see `flotilla automation list`"
+                "the token {name} is unknown, or was revoked or rotated; a restored token may be paused: see `flotilla automation list`"
             );
             Error::new(Code::Unauthorized, why)
         }
@@ -611,7 +627,12 @@ mod tests {
             (Some(20), Err(Code::Unauthorized))
         );
         assert!(revoked.as_mut().now_or_never().is_some());
+        let refusal = |token: &Token| authenticator.identify(Some(&token.reveal())).unwrap_err().message;
+        assert!(refusal(&old).contains("app expired at 1970-01-01T00:00:00Z: use the one"));
         assert_eq!((authenticator.expire(20), authenticator.knows("app")), (None, false));
+        assert!(
+            refusal(&new).ends_with("rotate the token") && !refusal(&token("app", 3)).contains("expired")
+        );
     }
 
     /// A secret that expired by a clock that was ahead is valid again once the time is right, without a new read of the records.

@@ -3,9 +3,10 @@
 //! An id may have several secrets, as during a rotation. The proof decides among them. The newest comes first, so that a
 //! connection outlives the old secret if the login was chosen again for the new one.
 
-use super::{Authenticator, SigningKeyState, TokenMode, tokens_not_loaded_error};
+use super::{Authenticator, SigningKeyState, TokenHolderWithExpiry, TokenMode, tokens_not_loaded_error};
 use crate::caller::Caller;
 use crate::login::LoginProtocol;
+use crate::s3_key::token_name_of;
 use crate::scram::{ScramHash, scram_salt};
 use crate::token::Token;
 use common::hex;
@@ -14,7 +15,7 @@ use std::sync::PoisonError;
 use subtle::ConstantTimeEq;
 
 /// Neither message repeats the user name, because users put secrets there by mistake.
-const WRONG_LOGIN: &str = "the user name or password is wrong, or its token was revoked or has expired: use a token's name \
+const WRONG_LOGIN: &str = "the user name or password is wrong, or its token was revoked or rotated: use a token's name \
                            and the token, or a login chosen with `flotilla token create --kafka-login-from`";
 const OTHER_SIGNING_KEY: &str = "this login was restored without its signing key: restore that with --recovery-key, or choose \
                                  the login again with `flotilla token rotate`";
@@ -49,7 +50,8 @@ impl Authenticator {
             );
             return Err(Error::new(Code::Unauthorized, why));
         }
-        chosen.iter().find_map(verify).ok_or_else(|| login_error(&chosen))
+        let proves = |verifiers: &[u8]| hash.verify(verifiers, auth_message, proof).is_some();
+        chosen.iter().find_map(verify).ok_or_else(|| self.login_error(user, &chosen, &proves))
     }
 
     /// Identifies the caller whose `password` is a token, or belongs to the chosen Kafka login of `user`.
@@ -67,10 +69,49 @@ impl Authenticator {
 
     fn identify_by_verifier(&self, hash: ScramHash, user: &str, presented: &[u8]) -> Result<Caller, Error> {
         let chosen = self.chosen_candidates(LoginProtocol::Kafka, user)?;
-        let verify = |(caller, verifiers): &LoginCandidate| {
-            bool::from(hash.select_verifier(verifiers.as_ref()?)?.ct_eq(presented)).then(|| caller.clone())
+        let proves =
+            |verifiers: &[u8]| hash.select_verifier(verifiers).is_some_and(|own| own.ct_eq(presented).into());
+        match chosen.iter().find(|(_, verifiers)| verifiers.as_deref().is_some_and(proves)) {
+            Some((caller, _)) => Ok(caller.clone()),
+            None => Err(self.login_error(user, &chosen, &proves)),
+        }
+    }
+
+    fn login_error(&self, user: &str, chosen: &[LoginCandidate], proves: &dyn Fn(&[u8]) -> bool) -> Error {
+        let why = if matches!(chosen.first(), Some((_, None))) { OTHER_SIGNING_KEY } else { WRONG_LOGIN };
+        self.expired_login_error(LoginProtocol::Kafka, user, proves)
+            .unwrap_or_else(|| Error::new(Code::Unauthorized, why))
+    }
+
+    /// The refusal for a caller who `proves` to hold an expired login of `id`. `proves` gets an S3 secret or SCRAM verifiers.
+    #[doc(hidden)]
+    pub fn expired_login_error(
+        &self,
+        protocol: LoginProtocol,
+        id: &str,
+        proves: &dyn Fn(&[u8]) -> bool,
+    ) -> Option<Error> {
+        let key = match &*self.signing_key.read().unwrap_or_else(PoisonError::into_inner) {
+            SigningKeyState::Loaded(key) => Some(key.clone()),
+            SigningKeyState::NotLoaded | SigningKeyState::Absent => None,
         };
-        chosen.iter().find_map(verify).ok_or_else(|| login_error(&chosen))
+        let own_name = if protocol == LoginProtocol::S3 { token_name_of(id) } else { Some(id) };
+        let own = |secret: &TokenHolderWithExpiry| match protocol {
+            LoginProtocol::S3 => Some(
+                key.as_ref()?.derive_s3_key(own_name?, &secret.holder.digest).secret_access_key.into_bytes(),
+            ),
+            LoginProtocol::Kafka => hex::decode(&secret.logins.as_ref()?.scram),
+        };
+        let chosen = |secret: &TokenHolderWithExpiry| {
+            secret.chosen_logins().find(|login| login.is_for(protocol, id))?.open(key.as_ref()?)
+        };
+        let holds = |secret: &TokenHolderWithExpiry| {
+            [own(secret), chosen(secret)].iter().flatten().any(|bytes| proves(bytes))
+        };
+        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
+        let known = known.as_ref()?;
+        let names = known.names_by_login_id.get(id).into_iter().flatten().map(String::as_str);
+        names.chain(own_name).find_map(|name| known.expiry_error(name, &holds))
     }
 
     /// The valid secrets of the token `name`, with their own SCRAM verifiers.
@@ -110,11 +151,6 @@ impl Authenticator {
     }
 }
 
-fn login_error(chosen: &[LoginCandidate]) -> Error {
-    let is_sealed = matches!(chosen.first(), Some((_, None)));
-    Error::new(Code::Unauthorized, if is_sealed { OTHER_SIGNING_KEY } else { WRONG_LOGIN })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -145,7 +181,17 @@ mod tests {
         let keys = authenticator.s3_keys("shop").unwrap();
         assert_eq!((keys.len(), keys[0].1.secret_access_key.as_str()), (1, "s3-secret"));
         authenticator.expire(10);
-        assert!(log_in("password").is_err() && authenticator.s3_keys("shop").unwrap().is_empty());
+        assert!(authenticator.s3_keys("shop").unwrap().is_empty());
+        assert!(log_in("password").unwrap_err().message.contains("app expired at"));
+        assert_eq!(log_in("s3-secret").unwrap_err().message, WRONG_LOGIN);
+        let derived = SigningKey::new([2; 32]).derive_s3_key("app", &token.digest()).secret_access_key;
+        for (id, secret, is_told) in
+            [("shop", "s3-secret", true), ("fl_app", derived.as_str(), true), ("fl_app", "wrong", false)]
+        {
+            let error =
+                authenticator.expired_login_error(LoginProtocol::S3, id, &|own| own == secret.as_bytes());
+            assert_eq!(error.is_some(), is_told, "{id}");
+        }
     }
 
     /// An unknown user's password is derived too. No machine does its 8,192 SHA-256 blocks in 50 µs, and a slow one only takes longer.
