@@ -31,6 +31,13 @@ impl FileUrl {
         Ok(Some(Self { bucket: bucket.to_owned(), key: key.to_owned() }))
     }
 
+    /// A path that a user has typed, with `s3://` replaced by [`SCHEME`](Self::SCHEME). Never apply it to a stored job: there
+    /// `s3://` is a local path, for which no right to a bucket was checked.
+    #[doc(hidden)]
+    pub fn normalize_scheme(text: &str) -> String {
+        text.strip_prefix("s3://").map_or_else(|| text.to_owned(), |path| format!("{}{path}", Self::SCHEME))
+    }
+
     /// The bucket's name.
     pub fn bucket(&self) -> &str {
         &self.bucket

@@ -284,7 +284,7 @@ impl RunJobArgs {
             memory_bytes: self.memory,
             split_bytes: self.split,
             folder,
-            ..Job::new(map, reduce, input, self.output)
+            ..Job::new(map, reduce, input, self.output).normalize_schemes()
         })
     }
 

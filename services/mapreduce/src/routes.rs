@@ -71,7 +71,10 @@ async fn submit_job(
     JsonBody(job): JsonBody<Job>,
 ) -> Result<Json<JobId>, Problem> {
     Ok(Json(JobId {
-        id: MapReduceClient::new(host.client()).on_behalf_of(caller).hand_in(None, &job).await?,
+        id: MapReduceClient::new(host.client())
+            .on_behalf_of(caller)
+            .hand_in(None, &job.normalize_schemes())
+            .await?,
     }))
 }
 
@@ -82,7 +85,10 @@ async fn put_job(
     JsonBody(job): JsonBody<Job>,
 ) -> Result<Json<JobId>, Problem> {
     Ok(Json(JobId {
-        id: MapReduceClient::new(host.client()).on_behalf_of(caller).hand_in(Some(&id), &job).await?,
+        id: MapReduceClient::new(host.client())
+            .on_behalf_of(caller)
+            .hand_in(Some(&id), &job.normalize_schemes())
+            .await?,
     }))
 }
 

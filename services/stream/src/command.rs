@@ -195,9 +195,9 @@ fn read_description(file: &Path) -> Result<StreamJobDescription, Failure> {
         .map_err(|error| wrong(error.to_string()))?;
     let mut description = StreamJobDescription::parse(&text).map_err(wrong)?;
     let folder = std::path::absolute(parent_folder(file)).map_err(|error| wrong(error.to_string()))?;
-    let whole = |path: &String| match path.starts_with(FileUrl::SCHEME) {
-        true => path.clone(),
-        false => folder.join(path).to_string_lossy().into_owned(),
+    let whole = |path: &String| match FileUrl::normalize_scheme(path) {
+        url if url.starts_with(FileUrl::SCHEME) => url,
+        _ => folder.join(path).to_string_lossy().into_owned(),
     };
     if !description.source.files.all().is_empty() {
         description.source.files =

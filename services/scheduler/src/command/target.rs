@@ -107,7 +107,7 @@ pub(super) async fn load_mapreduce_job(
     file: &Path,
     directory: &Path,
 ) -> Result<Job, Failure> {
-    let job = serde_json::from_str::<Job>(&read_text(Some(file))?);
+    let job = serde_json::from_str::<Job>(&read_text(Some(file))?).map(Job::normalize_schemes);
     let mut job = job.map_err(|why| Failure::Failed(format!("{}: {why}", file.display())))?;
     job.folder = directory.join(&job.folder).components().collect();
     for input in &job.input {

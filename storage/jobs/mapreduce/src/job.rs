@@ -126,6 +126,15 @@ impl Job {
         }
     }
 
+    /// Replaces `s3://` by `files://` in a job that a user has just described, before any right is checked.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn normalize_schemes(self) -> Self {
+        let input = self.input.iter().map(|path| FileUrl::normalize_scheme(path)).collect();
+        let output = self.output.to_str().map(FileUrl::normalize_scheme);
+        Self { input, output: output.map_or(self.output, PathBuf::from), ..self }
+    }
+
     /// The output folder, if it is in the cluster's files.
     pub(crate) fn output_url(&self) -> Option<FileUrl> {
         Some(FileUrl::parse(self.output.to_str()?).ok()??.to_folder())

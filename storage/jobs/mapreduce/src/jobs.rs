@@ -538,4 +538,10 @@ mod tests {
             validate_job_id(bad).unwrap_err();
         }
     }
+
+    #[test]
+    fn s3_urls_name_the_clusters_files() {
+        let job = |url: &str| Job::new(Map::Lines, None, vec![url.into(), "a/s3://b".into()], url);
+        assert_eq!(job("s3://logs/a").normalize_schemes(), job("files://logs/a"));
+    }
 }

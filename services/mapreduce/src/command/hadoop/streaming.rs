@@ -149,7 +149,7 @@ impl StreamingOptions {
         let mut variables = self.settings.to_env_variables();
         variables.extend(self.variables.clone());
         let input = self.input.iter().map(|name| text(name)).collect::<Result<_, _>>()?;
-        let job = Job::new(map, reduce, input, root.resolve_path(&self.output)?);
+        let job = Job::new(map, reduce, input, root.resolve_path(&self.output)?).normalize_schemes();
         let job = Job {
             name: self.settings.get(JOB_NAME).unwrap_or_default().to_owned(),
             combine,
