@@ -37,7 +37,8 @@ pub(crate) async fn serve_connection(
             },
             Err(refusal) => break (refusal.status, refusal.why.to_owned(), false),
         };
-        if let Some(lookup) = balancer.host.look_up_acme_challenge(request.method, request.target)
+        if let Some(lookup) =
+            balancer.host.look_up_acme_challenge(request.method, request.host, request.target)
             && let Some(answer) = lookup.await
         {
             responder.inner.client = ClientCapabilities::default();

@@ -109,8 +109,11 @@ async fn handle_request(
 ) -> io::Result<()> {
     let (head, mut stream) = request.into_parts();
     let to_head = head.method == Method::HEAD;
-    if let Some(lookup) = balancer.host.look_up_acme_challenge(head.method.as_str(), head.uri.path())
-        && let Some(answer) = lookup.await
+    if let Some(lookup) = balancer.host.look_up_acme_challenge(
+        head.method.as_str(),
+        head.uri.host().unwrap_or_default(),
+        head.uri.path(),
+    ) && let Some(answer) = lookup.await
     {
         return send_text(responder, 200, answer, false).await;
     }

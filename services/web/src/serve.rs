@@ -190,8 +190,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
             Ok(None) => return NextConnectionStep::ReadMore,
             Err(refusal) => return reject_request(&mut self.out, refusal),
         };
-        if let Some(lookup) =
-            challenge_host.and_then(|host| host.look_up_acme_challenge(request.method, request.target))
+        if let Some(lookup) = challenge_host
+            .and_then(|host| host.look_up_acme_challenge(request.method, request.host, request.target))
         {
             return NextConnectionStep::LookUpChallenge(lookup);
         }

@@ -192,7 +192,7 @@ async fn await_outcome(
     mut status: CertificateStatus,
     wait: Duration,
 ) -> Result<CertificateStatus, Failure> {
-    let (began, name) = (Instant::now(), status.name.clone());
+    let (began, name, mut read_error) = (Instant::now(), status.name.clone(), None::<String>);
     if let (true, None, Some(directory)) = (status.is_requested, &status.last_error, &status.directory) {
         print_note(&format!("ordering {name} from {directory}"));
     }
@@ -205,15 +205,16 @@ async fn await_outcome(
             )));
         }
         if began.elapsed() >= wait {
-            return Err(Failure::Unknown(format!(
-                "the order has not finished, and continues: see `flotilla cert show {name}`"
-            )));
+            let why = read_error.unwrap_or_else(|| "the order has not finished, and continues".to_owned());
+            return Err(Failure::Unknown(format!("{why}: see `flotilla cert show {name}`")));
         }
         sleep(POLL_INTERVAL).await;
         match show_call(&name).fetch(client).await {
-            Ok(current) => status = current,
+            Ok(current) => (status, read_error) = (current, None),
             Err(deleted @ Failure::Missing(_)) => return Err(deleted),
-            Err(error) => tracing::debug!(%error, "cannot read the order's state, retrying"),
+            Err(error) => {
+                read_error = Some(format!("the order continues, but its state cannot be read ({error})"))
+            }
         }
     }
     Ok(status)

@@ -17,6 +17,7 @@
 
 mod api;
 mod authority;
+mod challenges;
 mod claim;
 mod command;
 mod data_kind;
@@ -51,10 +52,9 @@ impl Service for CertificateService {
 
     fn parts(&self, host: &Host) -> Parts {
         let (store, mirror) = (CertificateStore::new(host), host.shared::<CertificateMirror>());
-        let (gauges, key_loader, challenges) =
-            (CertificateGauges::register(host), self.0.clone(), store.clone());
+        let (gauges, key_loader) = (CertificateGauges::register(host), self.0.clone());
         host.visitor_certificates().mark_loading();
-        host.set_acme_responder(Box::new(move |token| Box::pin(challenges.clone().answer_challenge(token))));
+        host.set_acme_responder(challenges::responder(store.client.clone(), mirror.clone()));
         let load = move |host| loader::keep_loaded(host, key_loader.clone(), gauges.clone());
         Parts::new()
             .routes(routes::certificate_routes(&self.0))

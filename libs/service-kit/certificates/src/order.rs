@@ -30,9 +30,7 @@ pub(crate) struct OrderAttempt<'a> {
 impl OrderAttempt<'_> {
     pub(crate) async fn run(&self) -> Result<IssuedCertificate, Error> {
         let (mut order, key_pem) = match self.open_order(false).await {
-            Err(error) if problem_type(&error) == Some("accountDoesNotExist") => {
-                self.open_order(true).await?
-            }
+            Err(error) if is_account_gone(&error) => self.open_order(true).await?,
             opened => opened?,
         };
         if order.state().status == OrderStatus::Pending {
@@ -147,6 +145,7 @@ impl OrderAttempt<'_> {
 /// The authority's own words, and what to check.
 pub(crate) fn describe_error(error: &Error) -> String {
     let advice = match problem_type(error) {
+        _ if is_account_gone(error) => "",
         Some("connection" | "dns" | "incorrectResponse" | "unauthorized") => {
             "; port 80 of each domain must lead to an HTTP listener of this cluster"
         }
@@ -163,6 +162,18 @@ pub(crate) fn describe_error(error: &Error) -> String {
         }
         error => error.to_string(),
     }
+}
+
+/// Whether the account is unknown or deactivated. RFC 8555, section 7.3.6, gives the latter status 401, but Let's Encrypt sends 403,
+/// as for refusals that a new account would not cure.
+fn is_account_gone(error: &Error) -> bool {
+    let Error::Api(problem) = error else { return false };
+    let is_deactivated = problem.status == Some(401)
+        || problem.detail.as_ref().is_some_and(|text| text.contains("deactivated"));
+    matches!(
+        (problem_type(error), is_deactivated),
+        (Some("accountDoesNotExist"), _) | (Some("unauthorized"), true)
+    )
 }
 
 fn problem_type(error: &Error) -> Option<&str> {
@@ -195,4 +206,26 @@ fn account_key(AcmeAuthority { directory, email, external_account, .. }: &AcmeAu
 
 fn other(error: impl Into<Failure>) -> Error {
     Error::Other(error.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_lost_account_is_replaced() {
+        for (kind, status, detail, is_gone) in [
+            ("accountDoesNotExist", 400, "", true),
+            ("unauthorized", 401, "account is not active", true),
+            ("unauthorized", 403, "Account has been deactivated", true),
+            ("unauthorized", 403, "Invalid response", false),
+        ] {
+            let problem = serde_json::json!({"type": format!("{PROBLEM_PREFIX}{kind}"), "status": status, "detail": detail});
+            let error = Error::Api(serde_json::from_value(problem).unwrap());
+            assert_eq!(
+                (is_account_gone(&error), describe_error(&error).contains("port 80")),
+                (is_gone, !is_gone)
+            );
+        }
+    }
 }

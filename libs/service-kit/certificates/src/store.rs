@@ -6,7 +6,6 @@ use client::{Client, Error, Value};
 use service_host::Host;
 use service_recipes::{from_json, missing_space_as_empty, to_json};
 use std::time::Duration;
-use tokio::time::timeout;
 
 /// Followed by a certificate's name.
 pub(crate) const RECORDS: &str = "{certificates}/records/";
@@ -15,13 +14,10 @@ pub(crate) const RECORDS: &str = "{certificates}/records/";
 pub(crate) const ACCOUNTS: &str = "{certificates}/accounts/";
 
 /// Followed by a challenge's token. The value is its key authorization, which is public.
-const CHALLENGES: &str = "{certificates}/challenges/";
+pub(crate) const CHALLENGES: &str = "{certificates}/challenges/";
 
 /// Longer than an attempt.
 const CHALLENGE_TTL: Duration = Duration::from_secs(15 * 60);
-
-/// Covers an election.
-const CHALLENGE_READ_TIMEOUT: Duration = Duration::from_secs(8);
 
 const CONFLICTS_MAX: usize = 16;
 
@@ -83,12 +79,6 @@ impl CertificateStore {
             .commit()
             .await
             .map(drop)
-    }
-
-    /// The read is linearizable, so every node knows a challenge as soon as it is published.
-    pub(crate) async fn answer_challenge(self, token: String) -> Option<String> {
-        let read = timeout(CHALLENGE_READ_TIMEOUT, self.client.get(format!("{CHALLENGES}{token}"))).await;
-        String::from_utf8(read.ok()?.ok()??.bytes.to_vec()).ok()
     }
 }
 

@@ -19,7 +19,7 @@ use axum::body::{Body, HttpBody};
 use axum::extract::rejection::ExtensionRejection;
 use axum::extract::{DefaultBodyLimit, Extension, FromRequestParts, Request};
 use axum::handler::Handler;
-use axum::http::header::{CONNECTION, RETRY_AFTER};
+use axum::http::header::{CONNECTION, HOST, RETRY_AFTER};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -333,8 +333,9 @@ async fn handle_request(
     request: Request<Incoming>,
 ) -> Response {
     let (mut head, body) = request.into_parts();
+    let requested_host = head.headers.get(HOST).and_then(|value| value.to_str().ok()).unwrap_or_default();
     // The authority has no token, and uses a name that no certificate has yet.
-    if let Some(lookup) = host.look_up_acme_challenge(head.method.as_str(), head.uri.path())
+    if let Some(lookup) = host.look_up_acme_challenge(head.method.as_str(), requested_host, head.uri.path())
         && let Some(answer) = lookup.await
     {
         return answer.into_response();

@@ -34,8 +34,8 @@ const TLS_HANDSHAKE: u8 = 0x16;
 /// How long a visitor of a starting node waits for its certificates, before it gets the node's.
 const CERTIFICATE_LOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns the key authorization for a challenge's token; `None` passes the request on to the listener.
-pub type AcmeResponder = Box<dyn Fn(String) -> BoxFuture<'static, Option<String>> + Send + Sync>;
+/// Returns the key authorization for a challenge's domain and token; `None` passes the request on to the listener.
+pub type AcmeResponder = Box<dyn Fn(&str, String) -> BoxFuture<'static, Option<String>> + Send + Sync>;
 
 /// Parses the first bytes from a peer. It answers `Absent` for an untrusted peer, and bounds the header's length.
 pub type ProxyHeaderParser = Arc<dyn Fn(SocketAddr, &[u8]) -> ProxyHeaderParseResult + Send + Sync>;
@@ -103,11 +103,13 @@ impl Host {
     pub fn look_up_acme_challenge(
         &self,
         method: &str,
+        authority: &str,
         target: &str,
     ) -> Option<BoxFuture<'static, Option<String>>> {
         let token =
             target.strip_prefix(ACME_PATH_PREFIX).filter(|token| method == "GET" && is_acme_token(token))?;
-        self.shared::<OnceLock<AcmeResponder>>().get().map(|respond| respond(token.to_owned()))
+        let domain = authority.split(':').next()?;
+        self.shared::<OnceLock<AcmeResponder>>().get().map(|respond| respond(domain, token.to_owned()))
     }
 }
 
@@ -216,7 +218,14 @@ impl PortAcceptor {
         socket.read_head().await?;
         let head = String::from_utf8_lossy(&socket.bytes);
         let target = head.split(' ').nth(1).unwrap_or_default();
-        let Some(lookup) = self.host.look_up_acme_challenge("GET", target) else { return Ok(None) };
+        let header = head
+            .lines()
+            .filter_map(|line| line.split_once(':'))
+            .find(|(name, _)| name.eq_ignore_ascii_case("host"));
+        let authority = header.map_or("", |(_, value)| value.trim());
+        let Some(lookup) = self.host.look_up_acme_challenge("GET", authority, target) else {
+            return Ok(None);
+        };
         Ok(lookup.await.map(|authorization| text_response("200 OK", &authorization)))
     }
 

@@ -192,7 +192,8 @@ async fn challenges_are_answered_in_every_mode() {
         ("/terminate", "https_required"),
     ] {
         let parts = |host: &Host| {
-            host.set_acme_responder(Box::new(|token| {
+            host.set_acme_responder(Box::new(|domain, token| {
+                assert_eq!(domain, "shop.test");
                 Box::pin(async move { (token == "known").then(|| "proof".to_owned()) })
             }));
             let router = axum::Router::new().route("/{*path}", get("from the service"));
