@@ -141,7 +141,11 @@ fn authenticate(caller: &mut ConnectionContext, user: &[u8], token: &[u8]) -> Re
     match shown {
         Some(Ok(())) => Ok(()),
         None if user == DEFAULT_USER => Ok(()),
-        Some(Err(error)) if error.code.class() == client::ErrorClass::PermissionDenied => {
+        Some(Err(error))
+            if error.code.class() == client::ErrorClass::PermissionDenied
+                || client::ErrorReason::decode(error.code.class(), &error.message)
+                    == Some(client::ErrorReason::SecretExpired) =>
+        {
             reject_command(format!("WRONGPASS {}", error.message))
         }
         // The node has not read the tokens yet, and the client should try again.

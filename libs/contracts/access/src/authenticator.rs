@@ -119,7 +119,7 @@ impl TokenSecretTable {
         };
         Some(Error::new(
             Code::Unauthorized,
-            format!("this secret of the token {name} expired at {time}: {advice}"),
+            format!("this secret of the token {name} {} {time}: {advice}", ErrorReason::SecretExpired),
         ))
     }
 }
