@@ -15,7 +15,6 @@ import types
 from pathlib import Path
 from unittest import mock
 
-import kafka
 import pytest
 from harness import security
 from kafka_cluster import running_cluster
@@ -36,10 +35,13 @@ def pytest_load_initial_conftests() -> None:
     sys.modules["test.service"] = mock.Mock()
 
 
-def pytest_configure() -> None:
-    """The suite has no settings for an external broker's TLS and login, so they become the clients' defaults."""
-    for client in (kafka.KafkaAdminClient, kafka.KafkaConsumer, kafka.KafkaProducer):
-        client.DEFAULT_CONFIG.update(security.kafka_python())
+def pytest_collection_finish() -> None:
+    """The suite has no settings for an external broker's TLS and login."""
+    broker = sys.modules["test.integration.fixtures"].KafkaFixture
+    enrich = broker._enrich_client_params
+    broker._enrich_client_params = lambda *arguments, **defaults: (
+        enrich(*arguments, **defaults) | security.kafka_python()
+    )
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -61,8 +63,29 @@ def main() -> int:
             "KAFKA_ROOT": str(cluster.folder),
             "PYTHONPATH": str(Path(__file__).resolve().parent),
         }
-        command = [sys.executable, "-m", "pytest", "--quiet", "--tb=short", "--timeout=120", "-W", "ignore", "--show-capture=no"]
-        command += ["-o", "addopts=", "-o", "log_level=WARNING", "-p", "no:cacheprovider", "-p", "kafka_suite", *pytest_options, *FILES]
+        command = [
+            sys.executable,
+            "-m",
+            "pytest",
+            "--quiet",
+            "--tb=short",
+            "--timeout=120",
+            "-W",
+            "ignore",
+            "--show-capture=no",
+        ]
+        command += [
+            "-o",
+            "addopts=",
+            "-o",
+            "log_level=WARNING",
+            "-p",
+            "no:cacheprovider",
+            "-p",
+            "kafka_suite",
+            *pytest_options,
+            *FILES,
+        ]
         return subprocess.run(command, cwd=arguments.source, env=environment, check=False).returncode
 
 
