@@ -39,9 +39,7 @@ def pytest_collection_finish() -> None:
     """The suite has no settings for an external broker's TLS and login."""
     broker = sys.modules["test.integration.fixtures"].KafkaFixture
     enrich = broker._enrich_client_params
-    broker._enrich_client_params = lambda *arguments, **defaults: (
-        enrich(*arguments, **defaults) | security.kafka_python()
-    )
+    broker._enrich_client_params = lambda *arguments, **defaults: enrich(*arguments, **defaults) | security.kafka_python()
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -63,29 +61,8 @@ def main() -> int:
             "KAFKA_ROOT": str(cluster.folder),
             "PYTHONPATH": str(Path(__file__).resolve().parent),
         }
-        command = [
-            sys.executable,
-            "-m",
-            "pytest",
-            "--quiet",
-            "--tb=short",
-            "--timeout=120",
-            "-W",
-            "ignore",
-            "--show-capture=no",
-        ]
-        command += [
-            "-o",
-            "addopts=",
-            "-o",
-            "log_level=WARNING",
-            "-p",
-            "no:cacheprovider",
-            "-p",
-            "kafka_suite",
-            *pytest_options,
-            *FILES,
-        ]
+        command = [sys.executable, "-m", "pytest", "--quiet", "--tb=short", "--timeout=120", "-W", "ignore", "--show-capture=no"]
+        command += ["-o", "addopts=", "-o", "log_level=WARNING", "-p", "no:cacheprovider", "-p", "kafka_suite", *pytest_options, *FILES]
         return subprocess.run(command, cwd=arguments.source, env=environment, check=False).returncode
 
 
