@@ -3,9 +3,10 @@
 //! On Linux this process becomes a subreaper: a process whose parent exits becomes its child instead of init's, so neither `setsid`
 //! nor a double fork takes it out of the tree in `/proc`. On other systems the tree is empty, and only the process group is known.
 
-use rustix::process::{Pid, WaitOptions, getpgrp, getpid, waitpid};
+use rustix::process::{Pid, WaitOptions, getpid, waitpid};
 use std::collections::{HashMap, HashSet};
 use std::fs;
+use std::path::Path;
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use tokio::process::Child;
 
@@ -45,7 +46,8 @@ pub(super) fn pid_of(child: &Child) -> Option<Pid> {
 pub(super) struct ProcessStat {
     pub(super) pid: Pid,
     pub(super) name: String,
-    parent: Pid,
+    /// `None`, like `group`, if it is outside of this PID namespace.
+    parent: Option<Pid>,
     pub(super) group: Option<Pid>,
 }
 
@@ -53,8 +55,8 @@ pub(super) struct ProcessStat {
 pub(super) struct DescendantTracker {
     /// Processes that are not the program's: a shell that ends in `exec flotilla` passes on its own children.
     unrelated: HashSet<Pid>,
-    /// This process's group, if the program has another. Later children of the unrelated processes are in it.
-    unrelated_group: Option<Pid>,
+    /// This process, if the program has another group. Later children of the unrelated processes are in its group.
+    supervisor: Option<ProcessStat>,
 }
 
 impl DescendantTracker {
@@ -65,7 +67,9 @@ impl DescendantTracker {
             tracing::warn!(%error, "cannot become a subreaper: a program that daemonizes will not be noticed");
         }
         let unrelated = process_tree(|_| true).iter().map(|process| process.pid).collect();
-        Self { unrelated, unrelated_group: has_own_group.then(getpgrp) }
+        // rustix's `getpgrp` cannot return a group outside of this PID namespace.
+        let supervisor = read_stat(Path::new("/proc/self")).filter(|_| has_own_group);
+        Self { unrelated, supervisor }
     }
 
     /// Leaves `child`, and what it starts, out of the tree.
@@ -91,21 +95,21 @@ impl DescendantTracker {
 
     fn is_related(&self, child: &ProcessStat) -> bool {
         !self.unrelated.contains(&child.pid)
-            && self.unrelated_group.is_none_or(|group| child.group != Some(group))
+            && self.supervisor.as_ref().is_none_or(|supervisor| child.group != supervisor.group)
     }
 }
 
 /// This process's children that `is_wanted` accepts, and all their descendants.
 fn process_tree(is_wanted: impl FnMut(&ProcessStat) -> bool) -> Vec<ProcessStat> {
-    let mut by_parent: HashMap<Pid, Vec<ProcessStat>> = HashMap::new();
+    let mut by_parent: HashMap<Option<Pid>, Vec<ProcessStat>> = HashMap::new();
     for process in list_processes() {
         by_parent.entry(process.parent).or_default().push(process);
     }
-    let mut pending = by_parent.remove(&getpid()).unwrap_or_default();
+    let mut pending = by_parent.remove(&Some(getpid())).unwrap_or_default();
     pending.retain(is_wanted);
     let mut listed = Vec::new();
     while let Some(process) = pending.pop() {
-        pending.extend(by_parent.remove(&process.pid).unwrap_or_default());
+        pending.extend(by_parent.remove(&Some(process.pid)).unwrap_or_default());
         listed.push(process);
     }
     listed
@@ -122,8 +126,11 @@ fn list_processes() -> impl Iterator<Item = ProcessStat> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let numbered =
         entries.filter(|entry| entry.file_name().as_encoded_bytes().iter().all(u8::is_ascii_digit));
-    numbered
-        .filter_map(|entry| parse_stat(&String::from_utf8_lossy(&fs::read(entry.path().join("stat")).ok()?)))
+    numbered.filter_map(|entry| read_stat(&entry.path()))
+}
+
+fn read_stat(process_folder: &Path) -> Option<ProcessStat> {
+    parse_stat(&String::from_utf8_lossy(&fs::read(process_folder.join("stat")).ok()?))
 }
 
 /// Reads `pid (name) state parent group …`, see proc_pid_stat(5). The name may contain anything.
@@ -132,7 +139,7 @@ fn parse_stat(stat: &str) -> Option<ProcessStat> {
     let (pid, rest) = stat.split_once(" (")?;
     let (name, rest) = rest.rsplit_once(") ")?;
     let mut fields = rest.split(' ').skip(1);
-    let (parent, group) = (to_pid(fields.next()?)?, to_pid(fields.next()?));
+    let (parent, group) = (to_pid(fields.next()?), to_pid(fields.next()?));
     Some(ProcessStat { pid: to_pid(pid)?, name: name.to_owned(), parent, group })
 }
 
@@ -144,11 +151,19 @@ mod tests {
     #[test]
     fn names_do_not_shift_fields() {
         let pid = |raw| Pid::from_raw(raw).unwrap();
-        let expected =
-            ProcessStat { pid: pid(42), name: "a) S 1 1 (".into(), parent: pid(7), group: Some(pid(9)) };
+        let expected = ProcessStat {
+            pid: pid(42),
+            name: "a) S 1 1 (".into(),
+            parent: Some(pid(7)),
+            group: Some(pid(9)),
+        };
         assert_eq!(parse_stat("42 (a) S 1 1 () S 7 9 9 0 -1"), Some(expected));
-        for malformed in ["", "42", "42 (a)", "42 (a) S", "1 (init) S 0 1", "42 (a) X -1 -1"] {
+        for malformed in ["", "42", "42 (a)", "42 (a) S"] {
             assert_eq!(parse_stat(malformed), None, "{malformed}");
+        }
+        for without_parent in ["1 (init) S 0 0", "42 (a) X -1 -1"] {
+            let process = parse_stat(without_parent).unwrap();
+            assert_eq!((process.parent, process.group), (None, None), "{without_parent}");
         }
     }
 }
