@@ -218,6 +218,10 @@ async fn restore_until_last_step(
             ));
             context.observer.confirm(Question::ReplaceKeys).await?;
         }
+        if options.into_existing {
+            // The backup's tokens will be left out.
+            contents.scoped_spaces.remove(access::SPACE);
+        }
         files::check_cluster_takes_layouts(&contents, context).await?;
         files::check_cluster_takes_files(&contents, (&client, context), &there).await?;
         raise_audit_sequence(options, &chain, &client, &there).await?;

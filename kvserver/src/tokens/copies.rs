@@ -37,7 +37,7 @@ impl TokenCopies {
                 records.push((format!("{TOKEN_KEY_PREFIX}{name}"), found[0]));
             } else if !name.starts_with(NODE_PREFIX) {
                 // A running node writes its own token again.
-                let latest = found.into_iter().max_by_key(|json| created_ms(json));
+                let latest = found.into_iter().max_by_key(|json| recency(json));
                 records.extend(latest.map(|json| (format!("{INACTIVE_TOKEN_PREFIX}{name}"), json)));
             }
         }
@@ -45,8 +45,8 @@ impl TokenCopies {
     }
 }
 
-fn created_ms(json: &[u8]) -> Option<u64> {
-    Some(serde_json::from_slice::<StoredToken>(json).ok()?.record.created_ms)
+fn recency(json: &[u8]) -> Option<(u64, u64)> {
+    Some(serde_json::from_slice::<StoredToken>(json).ok()?.recency())
 }
 
 #[cfg(test)]
@@ -67,7 +67,7 @@ mod tests {
         ]);
         let records = copies.records("admin");
         assert_eq!(
-            Vec::from_iter(records.iter().map(|(key, json)| (key.as_str(), created_ms(json).unwrap()))),
+            Vec::from_iter(records.iter().map(|(key, json)| (key.as_str(), recency(json).unwrap().0))),
             [
                 ("{tokens}/admin", 1),
                 ("{tokens}/app", 1),
@@ -76,6 +76,16 @@ mod tests {
                 ("{tokens}inactive/rotated", 2)
             ]
         );
+    }
+
+    /// A node that has missed an edit does not bring the earlier rights back.
+    #[test]
+    fn the_edited_copy_wins() {
+        let edited: &[u8] = br#"{"grant":{"role":"write"},"secrets":[],"created_ms":1,"edits":1}"#;
+        let (stale, current) =
+            (copy(&[("app", 1)]), [("app".to_owned(), edited.to_vec())].into_iter().collect_map());
+        let copies = TokenCopies(vec![stale.clone(), current, stale]);
+        assert_eq!(copies.records("admin"), [("{tokens}inactive/app".to_owned(), edited)]);
     }
 
     /// A backup's token returns only if no node knows better, and never as a valid one.

@@ -92,6 +92,14 @@ impl BackupTokens {
     }
 }
 
+/// Whether only a cluster at [`proto::FormatLevel::TOKEN_SCOPES`] can take this key of a backup.
+pub(crate) fn needs_scopes_level(space: &str, key: &[u8], value: &[u8]) -> bool {
+    let is_token = space == SPACE
+        && [TOKEN_KEY_PREFIX, INACTIVE].iter().any(|prefix| key.starts_with(prefix.as_bytes()));
+    space == access::APPLICATIONS_SPACE
+        || (is_token && from_json::<StoredToken>(value).is_some_and(|it| it.has_scopes_or_edits()))
+}
+
 /// Makes the inactive tokens valid, except those that replace retired ones.
 pub(crate) async fn activate_tokens(client: &Client) -> Result<(), Error> {
     let client = client.space(SPACE);
@@ -177,6 +185,24 @@ mod tests {
         serde_json::json!({"grant": {"role": "admin"}, "secrets": [secret], "created_ms": 0})
             .to_string()
             .into_bytes()
+    }
+
+    /// Applications, and scoped or edited tokens even if paused, are not for a cluster of level 4. Other tokens are.
+    #[test]
+    fn scopes_and_applications_need_their_level() {
+        for (fields, expected) in [("", false), (r#","scopes":["logs:send"]"#, true), (r#","edits":1"#, true)]
+        {
+            let record = format!(r#"{{"grant":{{"role":"read"}},"secrets":[],"created_ms":7{fields}}}"#);
+            for key in ["{tokens}/shop", "{tokens}inactive/shop"] {
+                assert_eq!(
+                    needs_scopes_level(SPACE, key.as_bytes(), record.as_bytes()),
+                    expected,
+                    "{record}"
+                );
+                assert!(!needs_scopes_level("default", key.as_bytes(), record.as_bytes()));
+            }
+        }
+        assert!(needs_scopes_level(access::APPLICATIONS_SPACE, b"key", b"{}"));
     }
 
     /// A secret is retired if the backup's cluster has rotated or revoked it, and still has an admin.

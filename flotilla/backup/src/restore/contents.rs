@@ -4,7 +4,7 @@ use super::checkpoint::PutGuard;
 use super::clock::BackupMoment;
 use super::node_keys::NodeKeyFilter;
 use crate::automation::rules::RestoredRules;
-use crate::automation::tokens::BackupTokens;
+use crate::automation::tokens::{BackupTokens, needs_scopes_level};
 use crate::error::Error;
 use crate::format::inventory::BackupInventory;
 use crate::format::manifest::{StoredBackup, merge_chain};
@@ -55,6 +55,8 @@ pub(super) struct RestoreContents {
     pub(super) tokens: BackupTokens,
     pub(super) observer: Arc<dyn Observer>,
     plans: Vec<Box<dyn RestorePlan>>,
+    /// The spaces whose tokens or applications need [`FormatLevel::TOKEN_SCOPES`]. No plan covers these.
+    pub(super) scoped_spaces: BTreeSet<String>,
 }
 
 impl RestoreContents {
@@ -82,6 +84,7 @@ impl RestoreContents {
             .collect_map();
         let (mut stages, mut has_files, mut needs_empty_bulk_spaces) = (BTreeSet::new(), false, false);
         let (mut rules, mut tokens) = (RestoredRules::new(), BackupTokens::default());
+        let mut scoped_spaces = BTreeSet::new();
         let visit = |space: &SpaceJson, key: &[u8], value: &[u8]| {
             let restored = spaces.get(&space.id);
             let name = restored.map_or(&space.name, |it| &it.name);
@@ -94,6 +97,9 @@ impl RestoreContents {
             needs_empty_bulk_spaces |= names_blobs && is_staged;
             rules.collect(name, key, value);
             tokens.collect(name, key, value);
+            if needs_scopes_level(name, key, value) {
+                scoped_spaces.insert(name.clone());
+            }
             for kind in blob_owners(name).iter().filter(|kind| kind.expires_by_settings(name, key)) {
                 rules.add(&SETTINGS_RETENTION, kind.name());
             }
@@ -123,6 +129,7 @@ impl RestoreContents {
             tokens,
             observer,
             plans,
+            scoped_spaces,
         })
     }
 
@@ -156,6 +163,9 @@ impl RestoreContents {
         spaces
             .find(|space| space.plans.iter().any(|index| self.plans[*index].format_level() > level))
             .map(|space| &*space.name)
+            .or_else(|| {
+                self.scoped_spaces.first().map(String::as_str).filter(|_| level < FormatLevel::TOKEN_SCOPES)
+            })
     }
 
     /// Whether a restore adds to the cluster's keys in `space`, whatever these are.

@@ -1,7 +1,7 @@
 //! A token's record together with the logins of its secrets.
 //!
-//! Both are one JSON value, so they are written, revoked, backed up and restored together. Without logins and scopes it is a plain
-//! [`TokenRecord`]. Logins belong to format level 4, and scopes to level 5: an earlier build refuses a record that has them.
+//! Both are one JSON value, so they are written, revoked, backed up and restored together. Without logins, scopes and edits it is a plain
+//! [`TokenRecord`]. Logins belong to format level 4, and the other two to level 5: an earlier build refuses a record that has them.
 
 use crate::grant::Grant;
 use crate::login::SealedLogin;
@@ -11,6 +11,7 @@ use crate::service_scope::ServiceScope;
 use crate::token::{Digest, Token};
 use crate::token_rights::TokenRights;
 use common::hex;
+use proto::FormatLevel;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -22,6 +23,8 @@ pub struct StoredToken {
     pub record: TokenRecord,
     logins: Vec<SecretLogins>,
     scopes: Vec<ServiceScope>,
+    /// The number of changes that issued no secret.
+    edits: Option<u64>,
 }
 
 /// The other ways to prove one secret of a token. They are valid as long as that secret.
@@ -46,9 +49,31 @@ struct StoredTokenJson {
     logins: Vec<SecretLogins>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     scopes: Vec<ServiceScope>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    edits: Option<u64>,
 }
 
 impl StoredToken {
+    /// Counts a change that issues no secret, if a cluster at `level` can store the count.
+    #[doc(hidden)]
+    pub fn count_edit(&mut self, level: FormatLevel) {
+        if level >= FormatLevel::TOKEN_SCOPES {
+            self.edits = Some(self.edits.unwrap_or(0).saturating_add(1));
+        }
+    }
+
+    /// Orders the copies of one token: the latest has the greatest value.
+    #[doc(hidden)]
+    pub fn recency(&self) -> (u64, u64) {
+        (self.record.created_ms, self.edits.unwrap_or(0))
+    }
+
+    /// Whether it needs [`FormatLevel::TOKEN_SCOPES`].
+    #[doc(hidden)]
+    pub fn has_scopes_or_edits(&self) -> bool {
+        !self.scopes.is_empty() || self.edits.is_some()
+    }
+
     /// What the token allows.
     pub fn rights(&self) -> TokenRights {
         TokenRights { grant: self.record.grant.clone(), scopes: self.scopes.clone() }
@@ -85,19 +110,26 @@ impl StoredToken {
 
 impl From<TokenRecord> for StoredToken {
     fn from(record: TokenRecord) -> Self {
-        Self { record, logins: Vec::new(), scopes: Vec::new() }
+        Self { record, logins: Vec::new(), scopes: Vec::new(), edits: None }
     }
 }
 
 impl From<StoredTokenJson> for StoredToken {
-    fn from(StoredTokenJson { grant, secrets, created_ms, logins, scopes }: StoredTokenJson) -> Self {
-        Self { record: TokenRecord { grant, secrets, created_ms }, logins, scopes }
+    fn from(StoredTokenJson { grant, secrets, created_ms, logins, scopes, edits }: StoredTokenJson) -> Self {
+        Self { record: TokenRecord { grant, secrets, created_ms }, logins, scopes, edits }
     }
 }
 
 impl From<StoredToken> for StoredTokenJson {
-    fn from(StoredToken { record, logins, scopes }: StoredToken) -> Self {
-        Self { grant: record.grant, secrets: record.secrets, created_ms: record.created_ms, logins, scopes }
+    fn from(StoredToken { record, logins, scopes, edits }: StoredToken) -> Self {
+        Self {
+            grant: record.grant,
+            secrets: record.secrets,
+            created_ms: record.created_ms,
+            logins,
+            scopes,
+            edits,
+        }
     }
 }
 
@@ -120,6 +152,17 @@ mod tests {
         assert_eq!(serde_json::to_string(&stored).unwrap(), golden);
         assert!(serde_json::from_str::<TokenRecord>(golden).is_err());
         assert!(serde_json::from_str::<StoredToken>(&golden.replace("logs:send", "logs:send:shop")).is_err());
+    }
+
+    /// An edit adds nothing to a record while a node of level 4 may read it.
+    #[test]
+    fn golden_edited_token() {
+        let record = r#""grant":{"role":"read"},"secrets":[],"created_ms":7"#;
+        let mut stored: StoredToken = serde_json::from_str(&format!("{{{record}}}")).unwrap();
+        for (level, edits) in [(4, ""), (5, r#","edits":1"#), (5, r#","edits":2"#)] {
+            stored.count_edit(FormatLevel(level));
+            assert_eq!(serde_json::to_string(&stored).unwrap(), format!("{{{record}{edits}}}"));
+        }
     }
 
     /// A plain record keeps its bytes, the layout of logins is stable, and an unknown field is rejected.

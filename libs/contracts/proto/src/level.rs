@@ -99,8 +99,11 @@ impl FormatLevel {
     /// The keys in which a full cluster keeps its newest samples, and the time of its last refusal.
     pub const TELEMETRY_OVERFLOW: Self = Self(5);
 
-    /// Tokens with scopes per service, which a node of level 4 refuses.
+    /// Tokens with scopes per service or a count of edits, which a node of level 4 refuses, and the records of applications.
     pub const TOKEN_SCOPES: Self = Self(5);
+
+    /// `silence_ms` in the load balancer's configuration, with which a balancer of level 4 would start without routes.
+    pub const UPSTREAM_SILENCE: Self = Self(5);
 
     /// The highest that this build reads.
     pub const LATEST: Self = Self::FILE_IDS;
