@@ -10,6 +10,7 @@
 //!
 //! A handler that is dropped may have sent writes, so its client must never be told that the request had no effect.
 
+use crate::status::{PartState, PartStatusTracker};
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::Request;
 use axum::http::HeaderMap;
@@ -19,6 +20,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use hyper::body::{Frame, SizeHint};
 use proto::{Code, Error, FailureOutcome};
+use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::sync::watch;
@@ -50,6 +52,16 @@ impl CutOffSignal {
                 std::future::pending::<()>().await;
             }
         })
+    }
+
+    /// Shows the running `part` as waiting whenever the node is cut off.
+    pub(crate) async fn mirror_into(&self, part: &PartStatusTracker) -> Infallible {
+        loop {
+            self.wait_until(true).await;
+            part.set_state(PartState::Waiting);
+            self.wait_until(false).await;
+            part.set_state(PartState::Running);
+        }
     }
 
     /// Runs a route's `handler` for as long as the node is not cut off. A read that never waits is answered from this node's

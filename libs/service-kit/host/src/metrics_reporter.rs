@@ -1,5 +1,5 @@
-//! Chooses the node whose `/metrics` has a service's figures of the whole cluster: the one with the lowest id that runs the service
-//! and answers. Unlike a singleton task, that writes nothing and creates no space. For one interval after a node starts or stops,
+//! Chooses the node whose `/metrics` has a service's figures of the whole cluster: the one with the lowest id that runs the service,
+//! answers and is not cut off. Unlike a singleton task, that writes nothing and creates no space. For one interval after a node starts or stops,
 //! two nodes or none may report.
 
 use crate::error::Failure;
@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 
 /// The task of a service that calls `Host::register_cluster_metric`.
 pub fn cluster_metrics_task() -> Task {
-    Task::on_every_node(TASK, follow_reporter)
+    Task::on_every_node(TASK, follow_reporter).show_cut_off()
 }
 
 async fn follow_reporter(host: Host) -> Result<(), Failure> {
@@ -42,14 +42,36 @@ async fn is_lowest_candidate(host: &Host) -> bool {
 
 fn lists_task(json: &[u8], service: &str) -> bool {
     let list: Value = serde_json::from_slice(json).unwrap_or_default();
-    let is_task = |part: &Value| part["service"] == service && part["name"] == TASK;
+    let is_task =
+        |part: &Value| part["service"] == service && part["name"] == TASK && part["state"] == "running";
     list["parts"].as_array().is_some_and(|parts| parts.iter().any(is_task))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::{PartKind, PartStatusTracker};
+    use crate::cut_off::CutOffSignal;
+    use crate::status::{PartKind, PartState, PartStatusTracker};
+    use futures_util::FutureExt;
+
+    fn is_candidate(part: &PartStatusTracker) -> bool {
+        lists_task(serde_json::json!({"parts": [part.status()]}).to_string().as_bytes(), "topics")
+    }
+
+    /// A node that is cut off still answers HTTP, but leaves the reports to the next one until it is back.
+    #[test]
+    fn a_cut_off_node_is_no_candidate() {
+        let (sender, receiver) = tokio::sync::watch::channel(false);
+        let signal = CutOffSignal(receiver);
+        let part = PartStatusTracker::new("topics", PartKind::Task, TASK, None);
+        part.set_state(PartState::Running);
+        let mut mirror = Box::pin(signal.mirror_into(&part));
+        for is_cut_off in [false, true, false] {
+            sender.send(is_cut_off).unwrap();
+            assert!(mirror.as_mut().now_or_never().is_none());
+            assert_eq!(is_candidate(&part), !is_cut_off);
+        }
+    }
 
     /// A node without the service, or of a release without the task, is no candidate.
     #[test]
@@ -57,9 +79,9 @@ mod tests {
         for (service, task, expected) in
             [("topics", TASK, true), ("files", TASK, false), ("topics", "trim", false)]
         {
-            let part = PartStatusTracker::new(service, PartKind::Task, task, None).status();
-            let json = serde_json::json!({"parts": [part]}).to_string();
-            assert_eq!(lists_task(json.as_bytes(), "topics"), expected, "{json}");
+            let part = PartStatusTracker::new(service, PartKind::Task, task, None);
+            part.set_state(PartState::Running);
+            assert_eq!(is_candidate(&part), expected, "{service} {task}");
         }
     }
 }

@@ -27,6 +27,8 @@ pub struct Task {
     run: Arc<Run>,
     is_singleton: bool,
     survives_pauses: bool,
+    /// Whether its state is `waiting` while the node is cut off.
+    shows_cut_off: bool,
     automation: Option<Automation>,
 }
 
@@ -48,6 +50,7 @@ impl Task {
             run: Arc::new(move |host| Box::pin(run(host))),
             is_singleton: false,
             survives_pauses: false,
+            shows_cut_off: false,
             automation: None,
         }
     }
@@ -74,6 +77,11 @@ impl Task {
     #[must_use]
     pub fn for_automation(self, automation: Automation) -> Self {
         Self { automation: Some(automation), ..self }
+    }
+
+    /// For a task on every node, whose peers judge by its state whether it can do its work.
+    pub(crate) fn show_cut_off(self) -> Self {
+        Self { shows_cut_off: true, ..self }
     }
 
     /// Runs until the service stops, or until it is done or fails.
@@ -151,6 +159,7 @@ impl Task {
             biased;
             ended = catch_panic(self.run_while_allowed(host, part)) => ended?,
             () = over => Ok(()),
+            never = host.cut_off_signal().mirror_into(part), if self.shows_cut_off => match never {},
         }
     }
 
