@@ -127,6 +127,11 @@ async fn the_upgrade_loses_nothing() {
         let refused =
             installation.try_command(&["cert", "order", "shop.test", "--agree-terms", &directory]).await;
         assert!(refused.all_text().contains("need a finished upgrade"), "{}", refused.all_text());
+        let file = installation.cluster.directory().join("silence.json");
+        std::fs::write(&file, r#"{"pools": {"a": {"service": "a", "silence_ms": 3000}}}"#)
+            .expect("a file of the test's own");
+        let refused = installation.try_command(&["balancer", "set", &file.display().to_string()]).await;
+        assert!(refused.all_text().contains("needs a finished upgrade"), "{}", refused.all_text());
     }
     installation.command(&["upgrade", "finish"]).await;
     kafka::await_cluster_id(&installation).await;
