@@ -56,13 +56,15 @@ def resolve_name_to_all_nodes() -> None:
 
 def haproxy_command(folder: Path) -> list:
     """`balance first` puts every client on the victim."""
-    config = "defaults\n mode tcp\n timeout connect 1s\n timeout client 15m\n timeout server 15m\n balance first\n"
+    config = "defaults\n mode tcp\n timeout connect 1s\n timeout check 10s\n timeout client 15m\n timeout server 15m\n balance first\n"
     config += f" option httpchk GET /readyz\n default-server check port {HTTP} inter 500ms fall 2\n"
     if security.authority():
         config += f" default-server check-ssl ca-file {security.authority()}\n"
     for port in (HTTP, PORTS["consul"], PORTS["syslog"]):
         config += f"listen port{port}\n bind {BALANCER}:{port}\n"
-        config += "".join(f" server n{node} {address}:{port}\n" for node, address in NODES.items())
+        # Each check costs a TLS handshake, so the ports share them.
+        check = "" if port == HTTP else f" no-check track port{HTTP}/n{{}}"
+        config += "".join(f" server n{node} {address}:{port}{check.format(node)}\n" for node, address in NODES.items())
     (folder / "haproxy.cfg").write_text(f"global\n maxconn 200\n{config}")
     return [installed("haproxy"), "-q", "-db", "-f", folder / "haproxy.cfg"]
 
@@ -76,8 +78,13 @@ def rsyslog_command(folder: Path) -> list:
     return [installed("rsyslogd"), "-n", "-f", folder / "rsyslog.conf", "-i", folder / "rsyslog.pid"]
 
 
+# Spares the test's own requests a TLS handshake each.
+HEALTHY_SESSION = requests.Session()
+
+
 def call(method: str, address: str, path: str, **options) -> requests.Response:
-    response = requests.request(method, f"{security.scheme()}://{address}:{HTTP}{path}", headers=security.bearer(), timeout=TIMEOUT_S, **options)
+    sender = HEALTHY_SESSION if address == HEALTHY else requests
+    response = sender.request(method, f"{security.scheme()}://{address}:{HTTP}{path}", headers=security.bearer(), timeout=TIMEOUT_S, **options)
     response.raise_for_status()
     return response
 
