@@ -40,6 +40,7 @@ test("lines are searched, paged and followed, and stay text", BOUNDED, async (t)
   }
   assert.deepEqual(await live.page.locator(".message").allTextContents(), [markup, "refund one"]);
   assert(await live.page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), "the page fits a phone");
+  assert.notEqual(await live.page.locator(".logs-bar > p").first().innerText(), "0 lines");
   await audit(live.page, "logs");
 
   const stack = 'Traceback:\n\tFile "<img src=x onerror=alert(1)>", line 1\nValueError';

@@ -37,7 +37,8 @@ test("navigation, search and Connect", BOUNDED, async (t) => {
     const profiles = await mkdtemp(join(tmpdir(), "flotilla-browser-"));
     t.after(() => rm(profiles, { recursive: true }));
     const printed = await cluster.sh(`export XDG_CONFIG_HOME=${profiles}; flotilla app create shop && flotilla app env shop`);
-    const shown = await page.locator("#application pre", { hasText: "REDIS_URL=redis://default:TOKEN@" }).innerText();
+    const shown = await page.locator(".variables", { hasText: "REDIS_URL=redis://default:TOKEN@" }).innerText();
+    assert.deepEqual((await page.locator(".variables dt").allTextContents()).slice(0, 4), ["Redis", "S3", "Kafka", "OpenTelemetry"]);
     const addresses = (text) => text.match(/^(AWS_ENDPOINT_URL|KAFKA_BOOTSTRAP_SERVERS|OTEL_EXPORTER_OTLP_ENDPOINT)=.*/gm);
     assert.equal(addresses(shown).length, 3);
     assert.deepEqual(addresses(shown), addresses(printed));
@@ -86,6 +87,12 @@ test("navigation, search and Connect", BOUNDED, async (t) => {
       await eventually(async () => assert.equal((await fetch(url)).status, 200, url));
     }
     await audit(page, "search");
+  });
+
+  await t.test("in a low window the sidebar shows the current page", async () => {
+    await page.setViewportSize({ width: 1280, height: 600 });
+    await page.goto(`${cluster.url(1)}/logs`);
+    assert(await sidebar.locator("[aria-current]").evaluate((link) => link.getBoundingClientRect().bottom <= innerHeight));
   });
 
   await t.test("on a phone the sidebar is a menu", async () => {
@@ -180,6 +187,9 @@ test("Nodes and Access, with tokens", BOUNDED, async (t) => {
     await row(2).getByRole("link", { name: "n2" }).click();
     await page.getByRole("region", { name: "Replicas" }).locator(".badge").first().waitFor();
     await audit(page, "node");
+    await page.goto(cluster.url(1));
+    await page.getByRole("link", { name: "node 3", exact: true }).press("Enter");
+    await page.getByRole("heading", { name: "n3", exact: true }).waitFor();
     assert.equal((await page.goto(`${cluster.url(1)}/nodes?node=${MARKUP}`)).status(), 404);
     await page.getByText(`no node ${MARKUP}`).waitFor();
   });
@@ -191,6 +201,7 @@ test("Nodes and Access, with tokens", BOUNDED, async (t) => {
     await refused.getByRole("button", { name: "Sign in" }).click();
     await refused.getByRole("alert").filter({ hasText: "the token queue" }).waitFor();
     assert.deepEqual(await refused.context().cookies(), []);
+    await audit(refused, "sign-in");
   });
 
   await t.test("a reader sees no tokens and can drain no node, and its page notices the revocation", async () => {

@@ -52,6 +52,8 @@ test("trees", BOUNDED, async (t) => {
     await page.goto(`${url(2)}/trees/etcd`);
     await eventually(async () => assert.deepEqual(await column(2), [171, 172, 173].map((above) => `127.0.0.1:${port + above}`)));
     await audit(page, "etcd");
+    await page.getByRole("link", { name: "Browse keys" }).press("Enter");
+    await page.getByText("Keys at revision").waitFor();
   });
 
   await t.test("the ZooKeeper tab browses the znodes, with names and data as text", async () => {

@@ -8,6 +8,11 @@ const menu = document.getElementById("menu");
 const setMenuOpen = (isOpen) => menu.setAttribute("aria-expanded", isOpen);
 menu.addEventListener("click", () => setMenuOpen(menu.getAttribute("aria-expanded") !== "true"));
 
+// In a low window the sidebar scrolls. `scrollIntoView` would also move the start of the tab order.
+const sidebar = document.querySelector(".sidebar");
+const current = sidebar.querySelector("[aria-current]");
+if (current && current.getBoundingClientRect().bottom > innerHeight) sidebar.scrollTop = current.offsetTop - innerHeight / 2;
+
 document.addEventListener("keydown", (event) => {
   if (event.key === "Escape") setMenuOpen(false);
   const isTyping = event.target.closest("input, textarea, select, dialog");

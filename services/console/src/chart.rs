@@ -55,13 +55,15 @@ pub(crate) fn render_rate_chart<'a>(
 
 /// Chart of one service's requests and errors per second.
 pub(crate) fn render_service_chart(service: &str, traffic: &ServiceTraffic, axis: TimeAxis) -> Markup {
-    let top = round_axis_max(traffic.requests.values().copied().fold(0.0, f64::max));
+    // From 1 instead of 10, which would flatten a quiet service's line.
+    let top = round_axis_max(10.0 * traffic.requests.values().copied().fold(0.0, f64::max)) / 10.0;
     let [(requests, request_rate), (errors, error_rate)] =
         [&traffic.requests, &traffic.errors].map(|rates| {
             let lines = build_polylines(rates.iter().map(|(at_ms, rate)| (*at_ms, Some(rate / top))), axis);
             (lines, format_rate(rates.get(&axis.end_ms).copied().unwrap_or_default()))
         });
-    let scale = [top, top / 2.0, 0.0].map(|value| format::format_count(value as u64));
+    let scale =
+        [top, top / 2.0, 0.0].map(|value| if value < 10.0 { value.to_string() } else { format_rate(value) });
     let figures = html! {
         span.figure { span.key-line {} b { (request_rate) } span.soft { " requests/s" } }
         span.figure { span.key-line.errors {} b { (error_rate) } span.soft { " errors/s" } }
@@ -78,7 +80,9 @@ pub(crate) fn render_service_chart(service: &str, traffic: &ServiceTraffic, axis
 }
 
 fn format_rate(per_second: f64) -> String {
-    if per_second < 10.0 {
+    if per_second > 0.0 && per_second < 0.05 {
+        "<0.1".to_owned()
+    } else if per_second < 10.0 {
         format!("{per_second:.1}")
     } else {
         format::format_count(per_second.round() as u64)
@@ -189,6 +193,15 @@ fn round_axis_max(peak: f64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A quiet service's line is visible, and its rare errors are not rounded to none.
+    #[test]
+    fn low_rates_are_visible() {
+        let traffic = ServiceTraffic { requests: [(60_000, 0.5)].into(), errors: [(60_000, 0.02)].into() };
+        let axis = TimeAxis { end_ms: 60_000, range_ms: 60_000, gap_ms: 15_000 };
+        let chart = render_service_chart("s3", &traffic, axis).into_string();
+        assert!(chart.contains("<span>0.5</span>") && chart.contains("<b>&lt;0.1</b>"), "{chart}");
+    }
 
     /// The right end is the current time; seconds without samples are left out.
     #[test]

@@ -169,7 +169,7 @@ pub(crate) fn nodes_json(nodes: &[(NodeId, String)]) -> String {
 }
 
 /// Three rafts, of which one leads.
-fn logo_svg() -> PreEscaped<&'static str> {
+pub(crate) fn logo_svg() -> PreEscaped<&'static str> {
     PreEscaped(
         r#"<svg viewBox="0 0 24 24" aria-hidden="true"><rect x="1" y="4" width="11" height="4" rx="1.3" fill="currentColor"/><rect class="led" x="9" y="10" width="14" height="4" rx="1.3"/><rect x="4" y="16" width="11" height="4" rx="1.3" fill="currentColor"/></svg>"#,
     )

@@ -3,6 +3,7 @@
 
 use crate::assets;
 use crate::form::FormFields;
+use crate::layout::logo_svg;
 use crate::page_response::accepts_html;
 use access::{COOKIE, PermissionTarget};
 use axum::extract::State;
@@ -34,16 +35,19 @@ pub(crate) fn sign_in_form(to: &str, why: Option<&str>) -> Response {
                 link rel="stylesheet" href=(assets::asset_url("console.css"));
             }
             body {
-                main #main {
-                    section.opening {
-                        h1 { "Sign in" }
-                        @if let Some(why) = why { p.below role="alert" { (why) } }
-                        form method="post" action=(SIGN_IN) {
-                            input type="hidden" name="to" value=(to);
-                            label { "Token " input type="password" name="token" autocomplete="current-password" required autofocus; }
-                            " " button { "Sign in" }
-                        }
-                        p.below { "An admin makes one: " code { "flotilla token create NAME --role read" } }
+                main.sign-in #main {
+                    span.mark { (logo_svg()) "flotilla" }
+                    h1 { "Sign in" }
+                    @if let Some(why) = why { p.error role="alert" { (why) } }
+                    form method="post" action=(SIGN_IN) {
+                        input type="hidden" name="to" value=(to);
+                        label for="token" { "Token" }
+                        input #token type="password" name="token" autocomplete="current-password" required autofocus;
+                        button.primary { "Sign in" }
+                    }
+                    p.small.soft {
+                        "An admin creates a token with" br; code { "flotilla token create NAME --role read" } br;
+                        "The roles " code { "write" } " and " code { "admin" } " also allow changes."
                     }
                 }
             }

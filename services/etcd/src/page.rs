@@ -51,6 +51,10 @@ async fn render_page(host: Host) -> Result<Markup, Failure> {
     Ok(live_region(
         "etcd",
         html! {
+            div.toolbar {
+                a.button href={ "/trees/tree/" (MAIN_PORT.tree) } { "Browse keys" }
+                a.button href="/connect#endpoints" { "Connect a client" }
+            }
             (survey.render_failures())
             (render_table("Nodes", &["node", "address", "calls", "watch streams", "watchers", "events"], html! {
                 @for (node, activity) in &survey.replies {

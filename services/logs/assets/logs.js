@@ -9,6 +9,7 @@ const POLL_DELAY_MS = 250;
 const button = document.getElementById("logs-live");
 const status = document.getElementById("logs-status");
 const lines = document.getElementById("logs-lines");
+const totalNote = Object.assign(document.createElement("span"), { className: "soft", textContent: " before the live tail" });
 let cursor = button?.dataset.cursor;
 let following = null;
 
@@ -53,6 +54,7 @@ async function poll(signal) {
   if (page.html === "") return;
   lines.insertAdjacentHTML("afterbegin", page.html);
   lines.hidden = false;
+  document.querySelector(".logs-bar > p:has(b)")?.append(totalNote);
   document.querySelector(".logs-empty")?.remove();
   if (lines.children.length <= LINES_MAX) return;
   while (lines.children.length > LINES_MAX) lines.lastElementChild.remove();

@@ -40,6 +40,10 @@ pub(crate) async fn render(host: Host, request: ConsolePageRequest) -> Result<Ma
         }
     };
     match page {
+        Err(TreeError::Refused(TreeRefusal::NoTree)) => {
+            let advice = "An etcd or ZooKeeper endpoint creates its tree for its first client.";
+            Err(PageNotFound::new(format!("The tree {name} does not exist. {advice}")).into())
+        }
         Err(TreeError::Refused(refusal)) if refusal != TreeRefusal::NotServing => {
             Err(PageNotFound::new(refusal.to_string()).into())
         }

@@ -201,12 +201,12 @@ fn render_token(
             td { (state) }
             td { (reach.role) }
             td {
-                @if reach.scopes.is_empty() { (Vec::from_iter(scopes).join("; ")) } @else { code { (reach.scopes.join(", ")) } }
+                @if reach.scopes.is_empty() { (Vec::from_iter(scopes).join("; ")) } @else { ul.scopes { @for scope in &reach.scopes { li { (scope) } } } }
                 @for warning in &reach.warnings { div.small.error { (warning) } }
             }
             td.nowrap { @if until_ms == u64::MAX { "never" } @else { (format_time(until_ms)) } }
             td.nowrap { @if !token.name.starts_with(NODE_PREFIX) {
-                (actions::edit_token(&token.name, is_own, &rights, services)) (actions::rotate_and_revoke(&token.name, is_own))
+                (actions::edit_token(&token.name, is_own, &rights, services)) (actions::rotate_and_revoke(&token.name, is_own, &rights))
             } }
         }
     }

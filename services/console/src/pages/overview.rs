@@ -223,7 +223,7 @@ fn render_node_header(fleet: &ClusterView, node: &NodeView, own: NodeId) -> Mark
     let refuses_data = matches!(fleet.shortages.get(&node.id.0), Some(ResourceShortage::RefusesData(_)));
     let shortage = refuses_data.then_some("takes no new data");
     html! {
-        span.name { "node " (node.id.0) }
+        a.name href={ "/nodes?node=" (node.id.0) } { "node " (node.id.0) }
         @if node.id == own { span.at { (address) } } @else { a.at href=(format!("//{}/", node.http)) { (address) } }
         span.state {
             @if let Some(trouble) = node.unavailable_reason().or(shortage) { span.trouble { (trouble) } }

@@ -116,14 +116,19 @@ pub(super) fn edit_token(name: &str, is_own: bool, rights: &RightsFields, servic
     html! { (rights.add_to(action, services)) }
 }
 
-pub(super) fn rotate_and_revoke(name: &str, is_own: bool) -> Markup {
+pub(super) fn rotate_and_revoke(name: &str, is_own: bool, rights: &RightsFields) -> Markup {
+    let advice = if rights.scopes.is_empty() {
+        ""
+    } else {
+        " For an application, use flotilla app rotate instead, which also updates its profile."
+    };
     let (path, own) = (format!("/v1/tokens/{}", url_encode(name)), own_token_note(is_own));
     let overlap = FormField::text("keep", "Keep the old secret for")
         .value("1h")
         .hint("0 ends it at once. Its S3 key ends with it.");
     let rotate = ActionForm::new("Rotate", "POST", format!("{path}/rotate"))
         .title(format!("Rotate the token {name}"))
-        .description(format!("The new secret is shown only once.{own}"))
+        .description(format!("The new secret is shown only once.{own}{advice}"))
         .command(["flotilla", "token", "rotate", name])
         .field(overlap.duration_ms().in_query().flag("--keep"))
         .field(s3_field());

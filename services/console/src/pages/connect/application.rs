@@ -12,6 +12,16 @@ use tokio::time::timeout;
 /// The records need a quorum, which the rest of the page does not. Longer than a survey with a silent node.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Each group's title and its variables' prefixes. A variable is in the first group that matches.
+const VARIABLE_GROUPS: [(&str, &[&str]); 6] = [
+    ("Redis", &["REDIS_"]),
+    ("S3", &["AWS_", "S3_"]),
+    ("Kafka", &["KAFKA_"]),
+    ("OpenTelemetry", &["OTEL_"]),
+    ("flotilla", &["FLOTILLA_"]),
+    ("Other", &[""]),
+];
+
 pub(super) async fn render_section(host: &Host, request: &ConsolePageRequest) -> Markup {
     let reason = match timeout(LOAD_TIMEOUT, render_applications(host, request)).await {
         Ok(Ok(content)) => return content,
@@ -68,7 +78,25 @@ fn render_settings(settings: &ApplicationSettings) -> Result<Markup, String> {
         ]))
         p { "Start a program with its settings, and with failover between the nodes:" }
         (copyable(&format!("flotilla run --app {} -- PROGRAM", application.name)))
-        p { "Or connect directly. " code { "flotilla app env " (application.name) } " prints these variables with the placeholders filled in:" }
-        (copyable(dotenv.trim_end()))
+        p {
+            "Or connect directly, with these variables. " code { "flotilla app env " (application.name) } " prints them with real values for "
+            @if dotenv.contains("CA_FILE") { code { "CA_FILE" } ", " } code { "TOKEN" } " and " code { "SECRET" } "."
+        }
+        (render_variables(&dotenv))
     })
+}
+
+fn render_variables(dotenv: &str) -> Markup {
+    let title_of = |line: &str| {
+        let group = VARIABLE_GROUPS
+            .into_iter()
+            .find(|(_, prefixes)| prefixes.iter().any(|prefix| line.starts_with(*prefix)));
+        group.map(|(title, _)| title)
+    };
+    html! {
+        dl.variables { @for (title, _) in VARIABLE_GROUPS {
+            @let lines = Vec::from_iter(dotenv.lines().filter(|line| title_of(line) == Some(title)));
+            @if !lines.is_empty() { dt { (title) } dd { (copyable(&lines.join("\n"))) } }
+        } }
+    }
 }

@@ -41,7 +41,7 @@ fn render_resources(status: &NodeStatus) -> Markup {
     let free_space = html! {
         @if let Some(disk) = &status.disk_room {
             @let used_percent = disk.total_bytes.saturating_sub(disk.room_bytes) / (disk.total_bytes / 100).max(1);
-            (format_bytes(disk.room_bytes)) " free of " (format_bytes(disk.total_bytes))
+            (used_percent) "% of " (format_bytes(disk.total_bytes)) " used, " (format_bytes(disk.room_bytes)) " free"
             @if disk.low { " " (badge(Tone::Warning, "low")) }
             (progress_bar(if disk.low { Tone::Warning } else { Tone::Good }, used_percent as usize))
         } @else { "not measured" }

@@ -54,10 +54,11 @@ fn render_stored_charts(StoredTraffic { points, end_ms, services }: &StoredTraff
         (render_charts(points.iter(), axis))
         p.small.soft.below { "HTTP API requests, from the stored metrics. " a href="/?charts=live#traffic" { "Show each second" } }
         @if !services.is_empty() {
+            h2.charts-heading { "Traffic by service" }
+            p.small.soft { "Summed over all nodes. A service without requests has no chart." }
             div.charts.by-service {
                 @for (service, traffic) in services { (render_service_chart(service, traffic, axis)) }
             }
-            p.small.soft.below { "Requests and errors by service, over all nodes. A service without requests has no chart." }
         }
     }
 }
