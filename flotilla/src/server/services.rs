@@ -86,8 +86,9 @@ pub(crate) fn create_service_hooks(
     };
     // Even if TLS is off now: SIGHUP may turn it on.
     let credentials = credentials.with_tls(tls.clone()).mark_as_node_service();
-    let client =
-        client::Config { seeds: own_node_dial_addresses(config), credentials, ..client::Config::default() };
+    let seeds =
+        own_node_dial_addresses(config, &|host| !tls.mode().connects_securely() || tls.covers_host(host));
+    let client = client::Config { seeds, credentials, ..client::Config::default() };
     let http = client::Http::new(&client).map_err(refused)?;
     let http_config = config.http.clone();
     let removal_hook = chunk_storage.downgrade().removal_hook();
@@ -153,13 +154,19 @@ pub(crate) fn create_service_hooks(
 }
 
 /// The addresses at which services reach their own node: first the advertised one, which its certificate names, then the
-/// listen address as a fallback.
-fn own_node_dial_addresses(config: &NodeConfig) -> Vec<String> {
+/// listen address as a fallback, if `may_dial` accepts its host.
+fn own_node_dial_addresses(config: &NodeConfig, may_dial: &dyn Fn(&str) -> bool) -> Vec<String> {
     let known = match &config.join {
         Some(join) => Some(&join.address),
         None => config.members.get(&config.node),
     };
-    known.map(|address| address.http.clone()).into_iter().chain([config.http_listen.clone()]).collect()
+    let has_fallback =
+        known.is_none() || proto::split_address(&config.http_listen).is_some_and(|(host, _)| may_dial(host));
+    known
+        .map(|address| address.http.clone())
+        .into_iter()
+        .chain(has_fallback.then(|| config.http_listen.clone()))
+        .collect()
 }
 
 #[cfg(test)]
@@ -169,7 +176,7 @@ mod tests {
     use proto::NodeId;
     use raftstore::RaftMemberAddresses;
 
-    /// Services try the advertised address before the listen address.
+    /// Services try the advertised address before the listen address, and that only if the certificate allows it.
     #[test]
     fn services_ask_a_node_as_others_do() {
         let address = |http: &str| RaftMemberAddresses { peer: "db1:7201".to_owned(), http: http.to_owned() };
@@ -178,9 +185,10 @@ mod tests {
             http_listen: "0.0.0.0:7101".to_owned(),
             ..NodeConfig::founder("a", NodeId(1), members)
         };
-        assert_eq!(own_node_dial_addresses(&first), ["db1:7101", "0.0.0.0:7101"]);
+        assert_eq!(own_node_dial_addresses(&first, &|host| host == "db1"), ["db1:7101"]);
+        assert_eq!(own_node_dial_addresses(&first, &|_| true), ["db1:7101", "0.0.0.0:7101"]);
         let join = Some(JoinConfig { seeds: vec!["db2:7201".to_owned()], address: address("db3:7101") });
         let later = NodeConfig { node: NodeId(3), members: BTreeMap::new(), join, ..first };
-        assert_eq!(own_node_dial_addresses(&later), ["db3:7101", "0.0.0.0:7101"]);
+        assert_eq!(own_node_dial_addresses(&later, &|_| true), ["db3:7101", "0.0.0.0:7101"]);
     }
 }
