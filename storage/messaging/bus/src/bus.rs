@@ -227,12 +227,13 @@ impl Bus {
         self.wait_for_propagation().await;
     }
 
-    /// Waits until the other nodes know this node's subscriptions as they are now. A silent node delays that by 1.5 s at most.
+    /// Waits until the other nodes know this node's subscriptions as they are now. A node that stops answering delays that by
+    /// 1.5 s at most, and not at all once it counts as silent: that is when its clients subscribe here.
     pub async fn wait_for_propagation(&self) {
         let own = *self.subscription_version.borrow();
         let mut link_changes = self.link_changes.subscribe();
         let all_know = async {
-            while self.state.lock().links.values().any(|known| *known < own) {
+            while self.state.lock().awaits_acknowledgement(own) {
                 if link_changes.changed().await.is_err() {
                     break;
                 }
@@ -300,11 +301,11 @@ impl Bus {
 
     /// Marks a node as silent or not. Consumer groups prefer members elsewhere, because messages would wait for the node.
     pub(crate) fn set_silent(&self, node: NodeId, is_silent: bool) {
-        let silent = &mut self.state.lock().silent;
         if is_silent {
-            silent.insert(node);
+            self.state.lock().silent.insert(node);
+            self.link_changes.send_modify(|change_count| *change_count += 1);
         } else {
-            silent.remove(&node);
+            self.state.lock().silent.remove(&node);
         }
     }
 
@@ -384,6 +385,11 @@ impl BusSubscriptionState {
     fn queues(&self) -> impl Iterator<Item = &dyn EvictableMessageQueue> {
         let feeds = self.feeds.values().map(|feed| &**feed as &dyn EvictableMessageQueue);
         self.subscribers.values().map(|queue| &**queue as &dyn EvictableMessageQueue).chain(feeds)
+    }
+
+    /// Whether a node that is not silent lacks this version of the subscriptions.
+    fn awaits_acknowledgement(&self, version: u64) -> bool {
+        self.links.iter().any(|(node, known)| *known < version && !self.silent.contains(node))
     }
 
     /// Whether the subscribers behind a feed count: it is open, and its node is not silent.

@@ -107,9 +107,22 @@ mod tests {
     use crate::feed::{OutboundPeerFeed, RemoteSubscription};
     use crate::message::Message;
     use client::NodeId;
+    use futures_util::FutureExt;
 
     fn message(topic: &'static str) -> Message {
         Message { topic: Bytes::from_static(topic.as_bytes()), ..Message::default() }
+    }
+
+    /// A subscription waits for another node only until that counts as silent.
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_node_delays_no_subscription() {
+        let bus = Arc::new(Bus::default());
+        bus.set_acked_version(NodeId(2), Some(0));
+        let subscriber = bus.listen(QueueLimits::default());
+        let mut subscribing = std::pin::pin!(subscriber.want(TopicFilter::Topic("a".into())));
+        assert!(subscribing.as_mut().now_or_never().is_none());
+        bus.set_silent(NodeId(2), true);
+        assert!(subscribing.now_or_never().is_some());
     }
 
     /// A group's messages go to members at nodes that respond; a silent node gets them only if it has the last member.
