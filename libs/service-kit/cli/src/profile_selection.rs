@@ -34,6 +34,9 @@ pub(crate) fn select_profile(invocation: &GlobalFlagsAndEnv) -> Result<Option<Cl
     }
     if let Some(application) = &invocation.application {
         selected = find_application_profile(store, selected, application, nodes)?;
+        if selected.is_none() && nodes.is_none() && !invocation.has_token() {
+            return Err(missing_application_profile(&format!("of {application}"), application));
+        }
     }
     if let (Some(ClusterProfile { name, nodes: own, .. }), None, None) = (&selected, named, nodes) {
         // A profile of this machine is probably that of an application in the dev cluster.
@@ -70,7 +73,8 @@ fn find_application_profile(
         if profile.application.as_deref() == Some(application) {
             return Ok(Some(profile));
         }
-        let own = store.load(&format!("{}{suffix}", profile.cluster()))?;
+        let name = format!("{}{suffix}", profile.cluster());
+        let own = store.find(&name)?.ok_or_else(|| missing_application_profile(&name, application))?;
         return match unlisted_node(&own, nodes) {
             Some(node) => Err(Failure::Usage(format!("{node} is not a node of the profile {}", own.name))),
             None => Ok(Some(own)),
@@ -87,6 +91,13 @@ fn find_application_profile(
         )));
     }
     Ok(found.pop())
+}
+
+fn missing_application_profile(name: &str, application: &str) -> Failure {
+    Failure::Missing(format!(
+        "there is no profile {name} in this user's `flotilla profile list`: copy it from the admin's machine; if it is lost, \
+         `flotilla app rotate {application} --keep 1h` writes a new one"
+    ))
 }
 
 #[cfg(test)]
@@ -144,6 +155,7 @@ mod tests {
         assert!(select(&store, "--app=blog").starts_with("there is no profile live.blog"));
         store.set_current(NO_PROFILE).unwrap();
         assert!(select(&store, "--app=shop").contains("live.shop and test.shop"));
+        assert!(select(&store, "--app=blog").starts_with("there is no profile of blog"));
     }
 
     /// While `flotilla dev` runs, a command reaches another cluster only if it names it.
