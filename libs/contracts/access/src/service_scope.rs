@@ -113,7 +113,7 @@ impl ServiceScope {
         Some(match self.service() {
             _ if name == "*" => return None,
             service if endpoints_of(service).is_none() => {
-                "a scope covers all of this service, and takes no name"
+                "only scopes for keys, files, topics, channels, redis and registry take a name"
             }
             _ if stem.is_empty() || stem.contains('*') => {
                 "expected a name, or a prefix with one * at its end"
@@ -189,6 +189,8 @@ mod tests {
         {
             assert_eq!(text.parse::<ServiceScope>().unwrap().to_string(), text);
         }
+        let misspelled = "topic:read:a".parse::<ServiceScope>().unwrap_err();
+        assert!(ENDPOINTS.iter().all(|(service, _)| misspelled.contains(*service)), "{misspelled}");
         let invalid = "logs :read logs:admin logs:backup keys:send files:send cluster:write s3:read pubsub:read logs:read:shop \
                        topics:read: topics:read:a*b redis:write:1* redis:write:0 redis:write:16 files:read:a/b files:read:/*";
         for text in invalid.split(' ') {
