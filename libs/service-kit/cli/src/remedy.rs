@@ -48,7 +48,7 @@ impl ConnectionAdvice {
             }
             Self::Plain => "leave --ca-file and FLOTILLA_CA_FILE out",
             Self::Certificate => {
-                "make a new one with flotilla cert, for the host that clients connect to, and replace the old one"
+                "make a new one with flotilla init CLUSTER --renew or flotilla cert, for the host that clients connect to, and replace the old one"
             }
             Self::Token => "--token-file or FLOTILLA_TOKEN_FILE names the file of a token that may do this",
         }

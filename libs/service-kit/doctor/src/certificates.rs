@@ -11,7 +11,7 @@ const VERY_SOON: f64 = 3.0 * 24.0 * 3_600.0;
 const SOON_PART: f64 = 0.25;
 const VERY_SOON_PART: f64 = 0.1;
 
-const ADVICE: &str = "make new ones, for example with flotilla cert, and replace the old files: they take effect within seconds, without a restart";
+const ADVICE: &str = "make new ones, for example with flotilla init CLUSTER --renew or flotilla cert, and replace the old files: they take effect within seconds, without a restart";
 
 /// The finding for `subject`'s first certificate to expire, with `left` seconds of its `lifetime` (infinite if unknown).
 pub fn certificate_expiry_finding(subject: &str, left: f64, lifetime: f64) -> DoctorFinding {
