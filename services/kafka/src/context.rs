@@ -5,7 +5,7 @@ use crate::error_code::ErrorCode;
 use crate::idle_partitions::IdlePartitions;
 use crate::response_memory::ResponseMemory;
 use proto::kafka_relay::KafkaRelayPorts;
-use service_host::{Caller, Right};
+use service_host::{Caller, Refusal, RefusalKind, Right};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -60,6 +60,18 @@ impl RequestContext {
                 self.caller.may_append_to_topic(topic).map_err(|_| ErrorCode::TopicAuthorizationFailed)
             }
         }
+    }
+
+    /// Tells the operator why a topic is refused, for a response that has no room for the reason.
+    pub(crate) fn refuse_topic(&self, error: &proto::Error) -> ErrorCode {
+        let refusal = Refusal {
+            kind: RefusalKind::Request,
+            source: "kafka",
+            reason: "a token lacks the right for a topic",
+            remedy: "begin an application's topics with KAFKA_TOPIC_PREFIX, or grant the right with flotilla token edit",
+        };
+        self.broker.host.refusals().record(refusal, &error.message);
+        ErrorCode::TopicAuthorizationFailed
     }
 
     /// Completes when the client has closed the connection or the node stops. Handlers run to their end even then, so one

@@ -272,7 +272,7 @@ pub(crate) async fn named_topics(
         let mut creations_left = CREATIONS_MAX;
         for (name, topic) in missing {
             *topic = match context.caller.may_create_topic(name) {
-                Err(_) => Err(ErrorCode::TopicAuthorizationFailed),
+                Err(error) => Err(context.refuse_topic(&error)),
                 Ok(()) if check_not_internal(name).is_err() => Err(ErrorCode::InvalidTopicException),
                 Ok(()) if creations_left == 0 => Err(ErrorCode::LeaderNotAvailable),
                 Ok(()) => {
@@ -299,7 +299,7 @@ async fn find_topic(context: &RequestContext, name: String) -> Result<FoundTopic
 }
 
 fn check_name(context: &RequestContext, name: &str) -> Result<(), ErrorCode> {
-    context.caller.may_see_topic(name).map_err(|_| ErrorCode::TopicAuthorizationFailed)?;
+    context.caller.may_see_topic(name).map_err(|error| context.refuse_topic(&error))?;
     check_topic_name(name).map_err(|_| ErrorCode::InvalidTopicException)
 }
 

@@ -313,6 +313,11 @@ async fn tokens_limit_topics(brokers: &KafkaTestCluster) {
     for hidden_or_missing in ["ordered", "missing", "poll-new"] {
         assert_eq!(reader.metadata(&[hidden_or_missing]).await.topics[0].1, TOPIC_AUTHORIZATION_FAILED);
     }
+    until_some("the log names the refused token", async || {
+        let is_logged = |node: &tests::Node| node.log().contains("the right for a topic (the token reader");
+        secured.cluster.nodes().iter().any(is_logged).then_some(())
+    })
+    .await;
     assert_eq!(reader.produce("polled", &batch(b"value", 1, 1)).await.0, TOPIC_AUTHORIZATION_FAILED);
     for (topic, expected) in [("polled", Ok(vec![0])), ("ordered", Err(TOPIC_AUTHORIZATION_FAILED))] {
         assert_eq!(
