@@ -223,6 +223,11 @@ async fn list(client: &Client) -> Result<AppReport, Failure> {
 async fn edit(client: &Client, args: AppEditArgs) -> Result<AppReport, Failure> {
     let AppEditArgs { resources, remove_domain, redis, add_scope, remove_scope } = args;
     let admin = ApplicationAdmin::new(client, &resources.name)?;
+    let domains = admin.record().await?.domains;
+    // No error, because an interrupted command must be repeatable.
+    for host in remove_domain.iter().filter(|host| !domains.contains(host)) {
+        print_note(&format!("warning: {} has no domain {host}", resources.name));
+    }
     admin
         .edit(&ApplicationChange { removed_domains: remove_domain, needs_redis: redis, ..resources.change() })
         .await?;
@@ -284,6 +289,12 @@ async fn delete(client: &Client, nodes: &NodesFlag, name: &str, yes: bool) -> Re
 
 async fn describe(admin: ApplicationAdmin<'_>, profile: Option<&Path>) -> Result<AppReport, Failure> {
     let (application, scopes) = (admin.record().await?, admin.scopes().await?.unwrap_or_default());
+    if scopes.is_empty() {
+        print_note(&format!(
+            "warning: {0} has no token with scopes; `flotilla app create {0}` replaces a revoked one",
+            application.name
+        ));
+    }
     let labels = ["application", "state", "Redis database", "buckets", "domains"];
     let mut rows = Vec::from_iter(labels.into_iter().zip(summarize(&application)));
     rows.extend([("key space", application.space()), ("topics", application.prefix() + "*")]);

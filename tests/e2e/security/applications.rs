@@ -116,6 +116,7 @@ async fn applications_are_isolated_from_creation_to_deletion() {
         admin.run(&format!("app create late --domain {host}")).await.expect(1, &["already routes"]);
     }
     admin.run("app show late").await.expect(3, &[]);
+    admin.run("app edit shop --remove-domain typo.test").await.expect(0, &["has no domain typo.test"]);
     admin.run("app create first").await.expect(1, &["there is a token first"]);
     admin.run("app env shop").await.expect(1, &["needs the token of shop"]);
 
@@ -205,6 +206,7 @@ async fn an_application_inherits_no_settings_or_tokens() {
     admin.json("token edit queue --role write").await;
     admin.run("app rotate queue").await.expect(1, &["a role instead of scopes"]);
     admin.run("token delete queue").await.expect(0, &[]);
+    admin.run("app show queue").await.expect(0, &["has no token"]);
     dev.api(1).call("PUT /v1/spaces/access/kv/%7Btokens%7Dinactive%2Fqueue", json!({})).await;
     admin.run("app create queue").await.expect(1, &["resume tokens"]);
     admin.run("token delete queue").await.expect(0, &[]);
