@@ -80,6 +80,8 @@ pub(crate) fn run(args: &InitArgs, invocation: &GlobalFlagsAndEnv) -> Result<(),
     if before.is_none() {
         plan.first_token = create_admin_profile(&plan, &folder, store)?.to_digest_text();
         profile::warn_of_overriding_variables(invocation);
+    } else if args.plan.recreate {
+        plan.first_token = current_admin_token(&plan, &folder, store)?.to_digest_text();
     }
     let authority = read_authority(&folder)?;
     let renews = args.renew || before.as_ref().is_none_or(|before| before.names != plan.names);
@@ -110,7 +112,7 @@ pub(crate) fn run(args: &InitArgs, invocation: &GlobalFlagsAndEnv) -> Result<(),
             AtomicFile::write(&own.join(name), text, OPEN)?;
         }
     }
-    print_next_steps(&plan, &folder, before.is_none(), args.output)
+    print_next_steps(&plan, &folder, before.is_none() || args.plan.recreate, args.output)
 }
 
 /// Creates the authority and the admin's profile unless an interrupted call has, makes the profile current, and returns its token.
@@ -139,6 +141,19 @@ fn create_admin_profile(plan: &ClusterPlan, folder: &Path, store: &ProfileStore)
     Ok(token)
 }
 
+/// The token in the admin's profile, which a rotation may have changed since the cluster was founded.
+fn current_admin_token(plan: &ClusterPlan, folder: &Path, store: &ProfileStore) -> Result<Token, Failure> {
+    let (name, authority) = (&plan.cluster, read_authority(folder)?);
+    let admin = store.find(name)?.filter(|own| has_authority(own, &authority));
+    admin.and_then(|own| own.token?.parse::<Token>().ok()).ok_or_else(|| {
+        Failure::Failed(format!("--recreate needs this cluster's profile {name}, with the admin's token"))
+    })
+}
+
+fn has_authority(profile: &ClusterProfile, authority: &str) -> bool {
+    profile.authority.as_deref().is_some_and(|own| authority.contains(own))
+}
+
 /// Carries added and removed machines over to this user's profiles of the cluster.
 fn update_profiles(
     before: &ClusterPlan,
@@ -146,8 +161,7 @@ fn update_profiles(
     authority: &str,
     store: &ProfileStore,
 ) -> Result<(), Failure> {
-    let is_ours = |own: &ClusterProfile| own.authority.as_deref().is_some_and(|own| authority.contains(own));
-    let Some(admin) = store.find(&plan.cluster)?.filter(is_ours) else {
+    let Some(admin) = store.find(&plan.cluster)?.filter(|own| has_authority(own, authority)) else {
         print_note(&format!(
             "warning: you have no profile {} for this cluster: copy its admin's",
             plan.cluster

@@ -37,6 +37,12 @@ fn folders_and_profile_make_a_cluster() {
     assert!(!succeed("profile show ./copy.toml").contains("127.0.0.2"));
     succeed("profile refresh --profile ./copy.toml");
     assert!(succeed("profile show ./copy.toml").contains("127.0.0.2"));
+
+    // The new cluster waits for no former member, and admits the rotated token.
+    succeed("init orders 127.0.0.3 --recreate");
+    let _recreated = start("127.0.0.3");
+    assert!(!succeed("profile show").contains("127.0.0.2"));
+    assert_eq!(succeed("kv put greeting again").trim(), "version 1");
 }
 
 /// A new profile replaces none, and gets another's token only on request. Compose's build profile selects no cluster.

@@ -56,6 +56,9 @@ pub(super) struct ClusterPlanArgs {
     /// Forget a machine after `flotilla node delete`; if it is added again, its node gets a new id
     #[arg(long, value_name = "HOST", value_parser = parse_machine, conflicts_with = "add")]
     remove: Option<String>,
+    /// After the loss of all disks, found an empty cluster on the HOSTs, with the same authority, options and admin's token
+    #[arg(long, requires = "hosts", conflicts_with_all = ["add", "remove"])]
+    pub(super) recreate: bool,
 }
 
 /// The content of `cluster.toml`.
@@ -65,7 +68,7 @@ pub(super) struct ClusterPlan {
     pub(super) cluster: String,
     /// The digest of the admin's first token.
     pub(super) first_token: String,
-    /// The hosts of the nodes with the ids from 1. They never change.
+    /// The hosts of the nodes with the ids from 1. Only `--recreate` changes them.
     founders: Vec<String>,
     /// The hosts of the nodes with the following ids. The list only grows, so no id is used twice.
     added: Vec<String>,
@@ -89,6 +92,11 @@ impl ClusterPlanArgs {
             port: self.port.unwrap_or(HTTP_PORT_DEFAULT),
             ..ClusterPlan::default()
         });
+        if self.recreate {
+            plan.founders.clone_from(&self.hosts);
+            plan.added.clear();
+            plan.removed_ids.clear();
+        }
         if plan.founders.is_empty() {
             return refuse("name the machines of a new cluster, or the --folder of an existing one".into());
         }
@@ -98,7 +106,8 @@ impl ClusterPlanArgs {
             let (name, hosts, port) = (&plan.cluster, plan.founders.join(" "), plan.port);
             return refuse(format!(
                 "the folder holds the cluster {name}, founded on {hosts} at port {port}: --add adds a machine; if the cluster \
-                 never ran, delete its folder and its profile to start over"
+                 never ran or has lost all disks, --recreate founds it on other machines; for another port, delete \
+                 its folder and its profile"
             ));
         }
         if let Some(host) = &self.remove {
