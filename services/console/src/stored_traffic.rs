@@ -17,6 +17,9 @@ pub(crate) const RANGE_MS: u64 = 3_600_000;
 
 const API_ROUTES: &str = "/v1/.*";
 
+/// Clients reach these services on ports of their own. Their HTTP routes serve the nodes' probes, the console and admins.
+const PROTOCOL_SERVICES: &str = "balancer|etcd|kafka|redis";
+
 /// A longer list of routes would not fit in a URL.
 const PATTERN_BYTES_MAX: usize = 2_000;
 
@@ -90,8 +93,9 @@ async fn query_range(host: &Host, query: &str, end_ms: u64) -> Result<Vec<RangeS
 
 /// The rate of a part of the latency histogram, without the routes that inspect the cluster.
 fn rate_query(part: &str, routes: &str, window: &str) -> String {
-    let routes =
-        format!(r#"route=~"{routes}",route!~"/v1/(status|cluster|console|services|bus).*|{QUERY_ROUTE}""#);
+    let routes = format!(
+        r#"route=~"{routes}",route!~"/v1/(status|cluster|console|services|bus|{PROTOCOL_SERVICES}).*|{QUERY_ROUTE}""#
+    );
     format!(r#"rate(flotilla_http_request_seconds_{part}{{job="flotilla",{routes}}}[{window}])"#)
 }
 
@@ -100,8 +104,10 @@ fn service_query(counter: &str, window: &str) -> String {
     let rate = |labels: &str| {
         format!(r#"rate(flotilla_service_{counter}_total{{job="flotilla",{labels}}}[{window}])"#)
     };
-    let all = rate(r#"service!~"console|services|bus",operation!="page""#);
-    format!("sum by (service) ({all} unless {})", rate(r#"service="metrics",operation="api_read""#))
+    let all = rate(r#"service!~"console|services|bus|members",operation!="page""#);
+    let queries = rate(r#"service="metrics",operation="api_read""#);
+    let probes = rate(&format!(r#"service=~"{PROTOCOL_SERVICES}",operation=~"api_read|api_write""#));
+    format!("sum by (service) ({all} unless {queries} unless {probes})")
 }
 
 fn join_by_service(requests: &[RangeSeries], errors: &[RangeSeries]) -> BTreeMap<String, ServiceTraffic> {
