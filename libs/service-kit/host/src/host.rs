@@ -99,6 +99,7 @@ struct ServiceState {
     /// See [`Service::reaches_all_keys`](crate::Service::reaches_all_keys).
     reaches_all_keys: bool,
     is_stopping: watch::Sender<bool>,
+    listeners: watch::Sender<()>,
 }
 
 type Callback<A, T> = Arc<dyn Fn(Host, A) -> BoxFuture<'static, Result<T, Failure>> + Send + Sync>;
@@ -464,7 +465,8 @@ impl Host {
         reaches_all_keys: bool,
     ) -> Self {
         let is_stopping = watch::Sender::new(false);
-        let service = ServiceState { name, settings, reaches_all_keys, is_stopping };
+        let service =
+            ServiceState { name, settings, reaches_all_keys, is_stopping, listeners: watch::Sender::new(()) };
         Self { node, service: Arc::new(service) }
     }
 
@@ -484,6 +486,11 @@ impl Host {
 
     pub(crate) fn signal_service_stop(&self) {
         self.service.is_stopping.send_replace(true);
+    }
+
+    /// Each of the service's listeners holds a receiver until its last connection has ended.
+    pub(crate) fn running_listeners(&self) -> &watch::Sender<()> {
+        &self.service.listeners
     }
 
     pub(crate) fn is_stopping(&self) -> bool {

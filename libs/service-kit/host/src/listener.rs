@@ -303,6 +303,7 @@ impl Listener {
         part.set_listening(address);
         let connections_max = settings.connections_max;
         tracing::info!(node = %host.node(), service = host.name(), door = self.name, %address, connections_max, "listener started");
+        let _running = host.running_listeners().subscribe();
         let mut visitors = JoinSet::new();
         let stopping = host.stopping();
         match (&self.protocol, socket) {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The grace period at shutdown, after which a task is dropped.
+/// The shortest grace period at shutdown. A task also outlives its service's connections, whose requests may need it.
 const STOP_TIME: Duration = Duration::from_millis(200);
 
 type Run = dyn Fn(Host) -> BoxFuture<'static, Result<(), Failure>> + Send + Sync;
@@ -154,6 +154,7 @@ impl Task {
         let over = async {
             host.stopping().await;
             sleep(STOP_TIME).await;
+            host.running_listeners().closed().await;
         };
         tokio::select! {
             biased;

@@ -5,7 +5,7 @@ use crate::rig::{Node, connect_and_send, listening, read_to_end};
 use axum::body::Body;
 use axum::routing::get;
 use futures_util::stream;
-use service_host::{Connection, Failure, Host, Listener, ListenerSettings, Parts, Right};
+use service_host::{Connection, Failure, Host, Listener, ListenerSettings, Parts, Right, Task};
 use std::time::Duration;
 use test_support::eventually;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -90,6 +90,35 @@ async fn a_stop_is_gentle() {
     let ((), left) = tokio::join!(node.services.stop(Duration::from_secs(5)), read_to_end(stream));
     assert_eq!((&answer, left.as_str()), (b"<one>", "bye"));
     TcpStream::connect(&address).await.expect_err("the listener is closed");
+}
+
+/// At shutdown, no connection sees the end of a task on which it depends.
+#[tokio::test]
+async fn tasks_outlive_connections() {
+    static HELD_BY_TASK: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    async fn hold(_host: Host) -> Result<(), Failure> {
+        let _held = HELD_BY_TASK.lock().await;
+        std::future::pending().await
+    }
+    async fn serve(_host: Host, mut connection: Connection) -> Result<(), Failure> {
+        connection.write_all(b"+").await?;
+        drop(HELD_BY_TASK.lock().await);
+        Ok(connection.write_all(b"the task has ended").await?)
+    }
+    let parts = |_: &Host| {
+        Parts::new().task(Task::on_every_node("hold", hold).survive_pauses()).listener(Listener::tcp(
+            "lines",
+            Right::Write,
+            serve,
+        ))
+    };
+    let node = Node::new(&Network::calm(), 1, listening("127.0.0.1:0", |_| {}), parts).await;
+    node.services.start().await;
+    eventually("the task runs", async || HELD_BY_TASK.try_lock().is_err().then_some(())).await;
+    let mut stream = connect_and_send(&node.address("lines").await, b"").await;
+    stream.read_u8().await.expect("done");
+    let ((), left) = tokio::join!(node.services.stop(Duration::from_secs(5)), read_to_end(stream));
+    assert_eq!(left, "");
 }
 
 /// A reply goes to the datagram's source, and an oversized datagram is dropped.
