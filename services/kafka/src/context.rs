@@ -17,6 +17,18 @@ pub(crate) enum TopicClientRole {
     Producer,
 }
 
+/// What a token was refused. The log and `flotilla doctor` count each kind separately.
+#[derive(Clone, Copy)]
+pub(crate) enum DeniedKafkaAccess {
+    /// To see, create or administer a topic.
+    Topic,
+    Read,
+    Write,
+    Group,
+    Transaction,
+    ProducerId,
+}
+
 /// The circumstances of one request.
 pub(crate) struct RequestContext {
     pub(crate) broker: Arc<Broker>,
@@ -47,31 +59,62 @@ impl RequestContext {
         (address.host.clone(), address.port.into())
     }
 
-    /// Checks that the caller has `right` for the topic, whether or not it exists.
+    /// Checks that the caller has `right` for a topic that the request names, whether or not it exists.
     pub(crate) fn authorize_topic(&self, right: Right, topic: &str) -> Result<(), ErrorCode> {
-        self.caller.may_access_topic(right, topic).map_err(|_| ErrorCode::TopicAuthorizationFailed)
+        let denied =
+            if matches!(right, Right::Read) { DeniedKafkaAccess::Read } else { DeniedKafkaAccess::Write };
+        self.caller.may_access_topic(right, topic).map_err(|error| self.refuse(denied, &error.message))
     }
 
     /// Checks that the caller may use the topic as a consumer or as a producer, whether or not it exists.
     pub(crate) fn authorize_use(&self, role: TopicClientRole, topic: &str) -> Result<(), ErrorCode> {
         match role {
             TopicClientRole::Consumer => self.authorize_topic(Right::Read, topic),
-            TopicClientRole::Producer => {
-                self.caller.may_append_to_topic(topic).map_err(|_| ErrorCode::TopicAuthorizationFailed)
-            }
+            TopicClientRole::Producer => self
+                .caller
+                .may_append_to_topic(topic)
+                .map_err(|error| self.refuse(DeniedKafkaAccess::Write, &error.message)),
         }
     }
 
-    /// Tells the operator why a topic is refused, for a response that has no room for the reason.
-    pub(crate) fn refuse_topic(&self, error: &proto::Error) -> ErrorCode {
-        let refusal = Refusal {
-            kind: RefusalKind::Request,
-            source: "kafka",
-            reason: "a token lacks the right for a topic",
-            remedy: "begin an application's topics with KAFKA_TOPIC_PREFIX, or grant the right with flotilla token edit",
+    /// A transactional id needs the right to append to a topic of that name.
+    pub(crate) fn authorize_transaction(&self, id: &str) -> Result<(), ErrorCode> {
+        self.caller
+            .may_append_to_topic(id)
+            .map_err(|error| self.refuse(DeniedKafkaAccess::Transaction, &error.message))
+    }
+
+    /// Tells the operator why a request is refused, because most responses have no room for the reason. What a listing leaves
+    /// out is no refusal, so listings ask the caller directly.
+    pub(crate) fn refuse(&self, denied: DeniedKafkaAccess, detail: &str) -> ErrorCode {
+        use DeniedKafkaAccess::{Group, ProducerId, Read, Topic, Transaction, Write};
+        let (code, reason) = match denied {
+            Topic => (ErrorCode::TopicAuthorizationFailed, "a token lacks the right for a topic"),
+            Read => (ErrorCode::TopicAuthorizationFailed, "a token lacks the right to read a topic"),
+            Write => (ErrorCode::TopicAuthorizationFailed, "a token lacks the right to write to a topic"),
+            Group => (ErrorCode::GroupAuthorizationFailed, "a token lacks the right for a consumer group"),
+            Transaction => (
+                ErrorCode::TransactionalIdAuthorizationFailed,
+                "a token lacks the right for a transactional id",
+            ),
+            ProducerId => (ErrorCode::ClusterAuthorizationFailed, "a token lacks the right to produce"),
         };
-        self.broker.host.refusals().record(refusal, &error.message);
-        ErrorCode::TopicAuthorizationFailed
+        let remedy = "begin an application's topics and ids with KAFKA_TOPIC_PREFIX, or grant the right with flotilla token edit";
+        let refusal = Refusal { kind: RefusalKind::Request, source: "kafka", reason, remedy };
+        self.broker.host.refusals().record(refusal, &detail);
+        code
+    }
+
+    /// Returns `code`, and tells the operator if it refuses a group because of its topics or its owner.
+    pub(crate) fn report_group_error(&self, code: ErrorCode, group_id: &str) -> ErrorCode {
+        if code != ErrorCode::GroupAuthorizationFailed {
+            return code;
+        }
+        let (token, group) = (self.caller.name(), access::display_key(group_id.as_bytes()));
+        let detail = format!(
+            "the token {token} may not read a topic of the group {group}, or another token owns its offsets"
+        );
+        self.refuse(DeniedKafkaAccess::Group, &detail)
     }
 
     /// Completes when the client has closed the connection or the node stops. Handlers run to their end even then, so one

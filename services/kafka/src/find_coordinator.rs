@@ -1,7 +1,7 @@
 //! FindCoordinator: the broker for a consumer group or a transactional id.
 
 use crate::codec::message;
-use crate::context::RequestContext;
+use crate::context::{DeniedKafkaAccess, RequestContext};
 use crate::error_code::ErrorCode;
 
 const GROUP: i8 = 0;
@@ -23,7 +23,8 @@ pub(crate) async fn find_coordinator(
     context: &RequestContext,
     request: FindCoordinatorRequest,
 ) -> FindCoordinatorResponse {
-    if let Some((error_code, error)) = find_refusal(context, &request) {
+    if let Some((denied, error)) = find_refusal(context, &request) {
+        let error_code = context.refuse(denied, &error.message);
         return FindCoordinatorResponse {
             error_code,
             error_message: Some(error.message),
@@ -49,14 +50,14 @@ pub(crate) async fn find_coordinator(
 fn find_refusal(
     context: &RequestContext,
     request: &FindCoordinatorRequest,
-) -> Option<(ErrorCode, proto::Error)> {
+) -> Option<(DeniedKafkaAccess, proto::Error)> {
     let (caller, id) = (&context.caller, request.key.as_str());
     match request.key_type {
         _ if caller.scopes().is_empty() => None,
-        GROUP => Some((ErrorCode::GroupAuthorizationFailed, caller.may_use_consumer_group(id).err()?)),
+        GROUP => Some((DeniedKafkaAccess::Group, caller.may_use_consumer_group(id).err()?)),
         TRANSACTION if caller.may_see_topic(id).is_err() => {
             let action = format!("use the transactional id {}", access::display_key(id.as_bytes()));
-            Some((ErrorCode::TransactionalIdAuthorizationFailed, caller.refusal(&action)))
+            Some((DeniedKafkaAccess::Transaction, caller.refusal(&action)))
         }
         _ => None,
     }

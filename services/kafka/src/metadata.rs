@@ -2,7 +2,7 @@
 
 use crate::broker::BrokerClusterView;
 use crate::codec::{LazyArray, message};
-use crate::context::RequestContext;
+use crate::context::{DeniedKafkaAccess, RequestContext};
 use crate::error_code::ErrorCode;
 use crate::partition_lookup::{CONCURRENT_READS_MAX, LEADER_EPOCH};
 use crate::settings::{AUTO_CREATE_TOPICS, BooleanSetting, DEFAULT_PARTITIONS, PartitionCount};
@@ -152,8 +152,9 @@ pub(crate) async fn metadata(
             refused
         }
         None => {
-            let mut keep =
-                |topic: &Topic| check_name(context, &topic.name).map_or(0, |()| list(&topic.name, Ok(topic)));
+            let mut keep = |topic: &Topic| {
+                if is_listed(context, &topic.name) { list(&topic.name, Ok(topic)) } else { 0 }
+            };
             let memory = context.broker.log.summarize_topics(&context.memory.account, &mut keep).await?;
             context.memory.keep(memory).await;
             Vec::new()
@@ -220,7 +221,7 @@ pub(crate) async fn visible_topics(context: &RequestContext) -> Result<Vec<Found
     let (topics, memory) = count_scans(&context.memory.account, context.broker.log.list_topics()).await;
     context.memory.keep(memory).await;
     let mut topics = topics?;
-    topics.retain(|topic| check_name(context, &topic.name).is_ok());
+    topics.retain(|topic| is_listed(context, &topic.name));
     Ok(topics.into_iter().map(|topic| (topic.name.clone(), Ok(topic))).collect())
 }
 
@@ -272,7 +273,7 @@ pub(crate) async fn named_topics(
         let mut creations_left = CREATIONS_MAX;
         for (name, topic) in missing {
             *topic = match context.caller.may_create_topic(name) {
-                Err(error) => Err(context.refuse_topic(&error)),
+                Err(error) => Err(context.refuse(DeniedKafkaAccess::Topic, &error.message)),
                 Ok(()) if check_not_internal(name).is_err() => Err(ErrorCode::InvalidTopicException),
                 Ok(()) if creations_left == 0 => Err(ErrorCode::LeaderNotAvailable),
                 Ok(()) => {
@@ -298,8 +299,15 @@ async fn find_topic(context: &RequestContext, name: String) -> Result<FoundTopic
     Ok((name, topic))
 }
 
+fn is_listed(context: &RequestContext, name: &str) -> bool {
+    context.caller.may_see_topic(name).is_ok() && check_topic_name(name).is_ok()
+}
+
 fn check_name(context: &RequestContext, name: &str) -> Result<(), ErrorCode> {
-    context.caller.may_see_topic(name).map_err(|error| context.refuse_topic(&error))?;
+    context
+        .caller
+        .may_see_topic(name)
+        .map_err(|error| context.refuse(DeniedKafkaAccess::Topic, &error.message))?;
     check_topic_name(name).map_err(|_| ErrorCode::InvalidTopicException)
 }
 
@@ -380,7 +388,7 @@ fn topic_operations(context: &RequestContext, topic: &str) -> i32 {
 /// No caller may alter the cluster through this protocol.
 fn cluster_operations(context: &RequestContext, is_requested: bool) -> i32 {
     // Only a token for all topics covers the empty name.
-    match context.authorize_topic(Right::Write, "") {
+    match context.caller.may_access_topic(Right::Write, "") {
         _ if !is_requested => NOT_REQUESTED,
         Ok(()) => DESCRIBE | DESCRIBE_CONFIGS | CREATE | IDEMPOTENT_WRITE,
         Err(_) => DESCRIBE | DESCRIBE_CONFIGS,

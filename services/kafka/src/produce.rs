@@ -9,7 +9,7 @@
 mod validation;
 
 use crate::codec::message;
-use crate::context::{RequestContext, TopicClientRole};
+use crate::context::{DeniedKafkaAccess, RequestContext, TopicClientRole};
 use crate::error_code::ErrorCode;
 use crate::partition_lookup::{PartitionLookup, wire_offset};
 use bytes::Bytes;
@@ -120,10 +120,8 @@ impl ProducePipeline {
     ) -> Result<Vec<EnqueuedAppend>, Failure> {
         let (mut lookup, mut batches) =
             (PartitionLookup::new(context, TopicClientRole::Producer), Vec::new());
-        let is_foreign_transaction = request
-            .transactional_id
-            .as_ref()
-            .is_some_and(|id| context.authorize_use(TopicClientRole::Producer, id).is_err());
+        let is_foreign_transaction =
+            request.transactional_id.as_ref().is_some_and(|id| context.authorize_transaction(id).is_err());
         for topic in &request.topics {
             for ProducePartition { index, records } in &topic.partitions {
                 let partition = match request.acks {
@@ -139,7 +137,7 @@ impl ProducePipeline {
                     partition
                         .topic
                         .authorize_append(&context.caller)
-                        .map_err(|_| ErrorCode::TopicAuthorizationFailed)?;
+                        .map_err(|error| context.refuse(DeniedKafkaAccess::Write, &error.message))?;
                     self.admit(&context.broker.log, partition)
                 });
                 batches.push(partition.map(|partition| (partition, records.clone().unwrap_or_default())));

@@ -310,20 +310,33 @@ async fn tokens_limit_topics(brokers: &KafkaTestCluster) {
     assert_eq!(reader.next_frame().await.expect("the bare reply of version 0"), "");
 
     assert_eq!(reader.metadata(&[]).await.topics, [("polled".to_owned(), 0)]);
-    for hidden_or_missing in ["ordered", "missing", "poll-new"] {
+    for hidden_or_missing in ["missing", "ordered", "poll-new"] {
         assert_eq!(reader.metadata(&[hidden_or_missing]).await.topics[0].1, TOPIC_AUTHORIZATION_FAILED);
     }
-    until_some("the log names the refused token", async || {
-        let is_logged = |node: &tests::Node| node.log().contains("the right for a topic (the token reader");
-        secured.cluster.nodes().iter().any(is_logged).then_some(())
-    })
-    .await;
     assert_eq!(reader.produce("polled", &batch(b"value", 1, 1)).await.0, TOPIC_AUTHORIZATION_FAILED);
     for (topic, expected) in [("polled", Ok(vec![0])), ("ordered", Err(TOPIC_AUTHORIZATION_FAILED))] {
         assert_eq!(
             fetch_result(reader.call(1, 4, fetch_request(topic, [0, 1, 1], &[(0, 1)])).await),
             [expected]
         );
+    }
+    let join = EncodedFields::default().string("audit").i32(10_000).i32(10_000).string("").string("consumer");
+    let subscription: &[u8] = b"\0\0\0\0\0\x01\0\x07ordered\0\0\0\0";
+    reader.call(11, 2, join.i32(1).string("range").bytes(subscription)).await;
+    reader.call(22, 0, EncodedFields::default().string("payment").i32(10_000)).await;
+    // The first refusal of each kind is logged, and the topics that the listing left out were none.
+    for (right, name) in [
+        ("for a topic", "missing"),
+        ("to write to a topic", "polled"),
+        ("to read a topic", "ordered"),
+        ("for a consumer group", "audit"),
+        ("for a transactional id", "payment"),
+    ] {
+        let reason = format!("the right {right} (the token reader");
+        let find =
+            |node: &tests::Node| node.log().lines().find(|line| line.contains(&reason)).map(str::to_owned);
+        let line = until_some(right, async || secured.cluster.nodes().iter().find_map(find)).await;
+        assert!(line.contains(name), "{line}");
     }
     secured.api(1).call("DELETE /v1/tokens/reader", "").await;
     assert_eq!(reader.next_frame().await, None);

@@ -1,6 +1,6 @@
 //! The error of one topic or resource in an admin request, and the checks that all these requests share.
 
-use crate::context::RequestContext;
+use crate::context::{DeniedKafkaAccess, RequestContext};
 use crate::error_code::ErrorCode;
 use common::btree::CollectBTree;
 use service_host::Right;
@@ -41,7 +41,9 @@ pub(super) fn code_and_message(error: Option<AdminError>) -> (ErrorCode, Option<
 
 pub(super) fn authorize(context: &RequestContext, right: Right, topic: &str) -> Result<(), AdminError> {
     let allowed = context.caller.may_access_topic(right, topic);
-    allowed.map_err(|error| AdminError::new(ErrorCode::TopicAuthorizationFailed, error.message))
+    allowed.map_err(|error| {
+        AdminError::new(context.refuse(DeniedKafkaAccess::Topic, &error.message), error.message)
+    })
 }
 
 pub(super) fn check_count(resources: usize) -> Result<(), AdminError> {

@@ -94,7 +94,9 @@ async fn select_partitions(
     };
     let mut partitions = Vec::new();
     for (name, topic) in topics {
-        let Ok(topic) = context.authorize_topic(Right::Read, &name).and(topic) else { continue };
+        let (Ok(()), Ok(topic)) = (context.caller.may_access_topic(Right::Read, &name), topic) else {
+            continue;
+        };
         context.memory.reserve(topic.partitions as usize * PARTITION_BYTES).await?;
         partitions.extend(topic.all_partitions().filter(|partition| {
             wanted.get(&name).is_none_or(|indexes| indexes.contains(&partition.index.cast_signed()))

@@ -40,5 +40,5 @@ pub(super) struct FollowerStatus {
 
 /// Checks that the caller reads all topics. Only such a token covers the empty name.
 pub(super) fn authorize_status(context: &RequestContext) -> Result<(), ErrorCode> {
-    context.authorize_topic(Right::Read, "").map_err(|_| ErrorCode::ClusterAuthorizationFailed)
+    context.caller.may_access_topic(Right::Read, "").map_err(|_| ErrorCode::ClusterAuthorizationFailed)
 }

@@ -8,7 +8,7 @@ use super::alter_configs::{SettingValue, new_config};
 use super::describe_configs::{SettingDescription, describe_topic, replication_factor};
 use super::error::{AdminError, authorize, check_names, code_and_message};
 use crate::codec::message;
-use crate::context::RequestContext;
+use crate::context::{DeniedKafkaAccess, RequestContext};
 use crate::error_code::ErrorCode;
 use crate::settings::{DEFAULT_PARTITIONS, PartitionCount};
 use crate::topic_id::{NO_TOPIC_UUID, find_topics_by_uuid, topic_uuid};
@@ -167,7 +167,9 @@ async fn create(
     validate_only: bool,
 ) -> Result<CreateTopicResult, AdminError> {
     let (broker, name) = (&context.broker, &topic.name);
-    let denied = |error: proto::Error| AdminError::new(ErrorCode::TopicAuthorizationFailed, error.message);
+    let denied = |error: proto::Error| {
+        AdminError::new(context.refuse(DeniedKafkaAccess::Topic, &error.message), error.message)
+    };
     context.caller.may_create_topic(name).map_err(denied)?;
     check_topic_name(name)?;
     check_not_internal(name)?;

@@ -9,7 +9,7 @@ use super::protocols::GroupMachine;
 use super::quota::{GroupGrowth, charge_failure, to_commit_error};
 use super::store::GroupFence;
 use super::subscription::names_bytes;
-use crate::context::RequestContext;
+use crate::context::{DeniedKafkaAccess, RequestContext};
 use crate::error_code::ErrorCode;
 use access::PermissionTarget;
 use service_host::{Caller, Right};
@@ -35,13 +35,18 @@ pub(super) fn check_consumer(caller: &Caller, group_id: &str) -> Result<(), prot
 }
 
 /// As `check_consumer`, for a response without a message.
-pub(crate) fn authorize_consumer(caller: &Caller, group_id: &str) -> Result<(), ErrorCode> {
-    check_consumer(caller, group_id).map_err(|_| ErrorCode::GroupAuthorizationFailed)
+pub(crate) fn authorize_consumer(context: &RequestContext, group_id: &str) -> Result<(), ErrorCode> {
+    check_consumer(&context.caller, group_id)
+        .map_err(|error| context.refuse(DeniedKafkaAccess::Group, &error.message))
 }
 
 /// Refuses a token that never deletes.
-pub(super) fn authorize_deletion(caller: &Caller) -> Result<(), ErrorCode> {
-    if caller.only_adds_through("kafka") { Err(ErrorCode::GroupAuthorizationFailed) } else { Ok(()) }
+pub(super) fn authorize_deletion(context: &RequestContext) -> Result<(), ErrorCode> {
+    if context.caller.only_adds_through("kafka") {
+        let error = context.caller.refusal("delete a group or its offsets");
+        return Err(context.refuse(DeniedKafkaAccess::Group, &error.message));
+    }
+    Ok(())
 }
 
 pub(super) fn authorize_group<'a>(
@@ -60,7 +65,13 @@ pub(super) async fn authorize_offsets(
 ) -> Result<(), ErrorCode> {
     let user = ConsumerGroupCaller::coordinated(&context.broker.host, &context.caller);
     for topic in topics {
-        context.broker.log.groups().authorize(user, topic, group_id).await.map_err(charge_failure)?;
+        context
+            .broker
+            .log
+            .groups()
+            .authorize(user, topic, group_id)
+            .await
+            .map_err(|error| context.report_group_error(charge_failure(error), group_id))?;
     }
     Ok(())
 }
@@ -107,14 +118,16 @@ async fn with_authorization<T: Send + 'static>(
     growth: Option<GroupGrowth>,
     work: impl FnOnce(&mut LoadedGroup) -> Result<T, ErrorCode> + Send + 'static,
 ) -> Result<(T, GroupFence), ErrorCode> {
-    authorize_consumer(&context.caller, group_id)?;
+    authorize_consumer(context, group_id)?;
     check_group_id(group_id)?;
     let caller = context.caller.clone();
     let authorized_work = move |loaded: &mut LoadedGroup| {
         authorize_group(&caller, &loaded.group.summary().topics)?;
         work(loaded)
     };
-    with_group(&context.broker, group_id, growth, authorized_work).await
+    with_group(&context.broker, group_id, growth, authorized_work)
+        .await
+        .map_err(|code| context.report_group_error(code, group_id))
 }
 
 /// Checks the consumer that a commit names, at the group's coordinator. `topics` are those of its offsets, which the

@@ -1,7 +1,8 @@
 //! DescribeGroups, ListGroups and DeleteGroups. A group that has offsets but no record, as a Rust program's does, is empty.
 
 use super::access::{
-    authorize_consumer, authorize_deletion, authorize_group, authorize_offsets, with_authorized_group,
+    authorize_consumer, authorize_deletion, authorize_group, authorize_offsets, check_consumer,
+    with_authorized_group,
 };
 use super::offsets::{OffsetStore, StoredOffset, delete_offsets};
 use super::protocols::GroupMachine;
@@ -128,9 +129,10 @@ async fn authorized_offsets(
     context: &RequestContext,
     group_id: &str,
 ) -> Result<Vec<StoredOffset>, ErrorCode> {
-    authorize_consumer(&context.caller, group_id)?;
+    authorize_consumer(context, group_id)?;
     let offsets = OffsetStore::of(&context.broker.host).read_all(group_id, &context.memory).await?;
-    authorize_group(&context.caller, offsets.iter().map(|offset| &offset.key.topic))?;
+    authorize_group(&context.caller, offsets.iter().map(|offset| &offset.key.topic))
+        .map_err(|code| context.report_group_error(code, group_id))?;
     Ok(offsets)
 }
 
@@ -155,8 +157,7 @@ pub(crate) async fn list_groups(context: &RequestContext, request: ListGroupsReq
 async fn coordinated_groups(context: &RequestContext) -> Result<Vec<ListedGroup>, client::Error> {
     let RequestContext { broker, caller, .. } = context;
     let is_listed = |group_id: &str| {
-        broker.is_coordinator_of(routing_key(group_id).as_bytes())
-            && authorize_consumer(caller, group_id).is_ok()
+        broker.is_coordinator_of(routing_key(group_id).as_bytes()) && check_consumer(caller, group_id).is_ok()
     };
     let is_wanted = |key: &OffsetKey| is_listed(&key.group) && authorize_group(caller, [&key.topic]).is_ok();
     let with_offsets = OffsetStore::of(&broker.host).group_ids(is_wanted).await?;
@@ -195,7 +196,7 @@ pub(crate) async fn delete_groups(
 
 /// Deletes the record last, so that offsets which a failure leaves behind still expire.
 async fn delete_group(context: &RequestContext, group_id: &str) -> Result<(), ErrorCode> {
-    authorize_deletion(&context.caller)?;
+    authorize_deletion(context)?;
     let (state, fence) =
         with_authorized_group(context, group_id, |loaded| Ok(loaded.group.summary().state)).await?;
     if state != GroupState::Empty {

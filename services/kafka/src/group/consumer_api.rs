@@ -11,7 +11,7 @@ use super::record::{
     indexes_by_topic,
 };
 use crate::codec::{DecodeError, Decoder, Encoder, WireField, message};
-use crate::context::RequestContext;
+use crate::context::{DeniedKafkaAccess, RequestContext};
 use crate::error_code::ErrorCode;
 use crate::topic_id::{id_of_uuid, uuid_of_id};
 use common::btree::CollectBTree;
@@ -146,8 +146,9 @@ async fn heartbeat(
     context: &RequestContext,
     request: ConsumerGroupHeartbeatRequest,
 ) -> Result<HeartbeatReply, HeartbeatError> {
-    check_consumer(&context.caller, &request.group_id)
-        .map_err(|error| HeartbeatError::new(ErrorCode::GroupAuthorizationFailed, error.message))?;
+    check_consumer(&context.caller, &request.group_id).map_err(|error| {
+        HeartbeatError::new(context.refuse(DeniedKafkaAccess::Group, &error.message), error.message)
+    })?;
     check_fields(&request).map_err(|message| HeartbeatError::new(ErrorCode::InvalidRequest, message))?;
     let (group_id, epoch, caller) = (request.group_id.clone(), request.member_epoch, context.caller.clone());
     if epoch == JOIN_EPOCH {
@@ -220,10 +221,9 @@ fn parse_heartbeat(
         return Err(ErrorCode::GroupMaxSizeReached.into());
     }
     for name in names() {
-        context
-            .caller
-            .may_access_topic(Right::Read, name)
-            .map_err(|error| HeartbeatError::new(ErrorCode::TopicAuthorizationFailed, error.message))?;
+        context.caller.may_access_topic(Right::Read, name).map_err(|error| {
+            HeartbeatError::new(context.refuse(DeniedKafkaAccess::Read, &error.message), error.message)
+        })?;
     }
     if let Some(pattern) = request.subscribed_topic_regex.as_ref().filter(|pattern| !pattern.is_empty()) {
         compile_pattern(pattern)

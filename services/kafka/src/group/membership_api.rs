@@ -118,8 +118,8 @@ async fn join_generation(
         return Err(ErrorCode::GroupMaxSizeReached);
     }
     let topics = subscribed_topics(&join.protocol_type, &join.protocols);
-    authorize_consumer(&context.caller, group_id)?;
-    authorize_group(&context.caller, &topics)?;
+    authorize_consumer(context, group_id)?;
+    authorize_group(&context.caller, &topics).map_err(|code| context.report_group_error(code, group_id))?;
     if join.member_id.is_empty() {
         authorize_new_member(context, group_id, &topics).await?;
     }

@@ -244,7 +244,7 @@ async fn fetch(
 ) -> Result<Vec<TopicOffsets>, ErrorCode> {
     let context = lookup.context;
     let (host, group_id) = (&context.broker.host, request.group_id.as_str());
-    authorize_consumer(&context.caller, group_id)?;
+    authorize_consumer(context, group_id)?;
     check_group_id(group_id)?;
     if let (Some(member_id), generation @ 1..) = (request.member_id.clone(), request.member_epoch) {
         let claim = ClaimedMemberIdentity { member_id, instance_id: None, generation };
@@ -267,6 +267,7 @@ async fn fetch(
         for stored in OffsetStore::of(host).read_all(group_id, &context.memory).await? {
             wanted.entry(stored.key.topic).or_default().insert(stored.key.partition.cast_signed());
         }
+        wanted.retain(|name, _| context.caller.may_access_topic(Right::Read, name).is_ok());
     }
     let mut topics = Vec::new();
     for (name, indexes) in wanted {
@@ -339,7 +340,7 @@ async fn delete(
     context: &RequestContext,
     request: OffsetDeleteRequest,
 ) -> Result<Vec<TopicErrors>, ErrorCode> {
-    authorize_deletion(&context.caller)?;
+    authorize_deletion(context)?;
     let (store, group_id) = (OffsetStore::of(&context.broker.host), request.group_id.as_str());
     let (subscribed, fence) = with_authorized_group(context, group_id, current_subscriptions).await?;
     if !fence.is_stored() && store.read_all(group_id, &context.memory).await?.is_empty() {

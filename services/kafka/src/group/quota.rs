@@ -66,7 +66,7 @@ pub(crate) async fn charge_offsets(
     let metadata_bytes = offsets.values().map(|offset| to_json(&offset.metadata).len() - 2).max();
     let user = ConsumerGroupCaller::coordinated(&context.broker.host, &context.caller);
     let charge = groups.admit_user(user, topic, group_id, metadata_bytes.unwrap_or(0)).await;
-    charge.map_err(charge_failure).map_err(to_commit_error)
+    charge.map_err(|error| to_commit_error(context.report_group_error(charge_failure(error), group_id)))
 }
 
 /// Deletes the state that `fence` stands for, with its charge; false if either has changed.

@@ -6,7 +6,7 @@
 use super::coordinator::{CoordinatorError, TransactionCoordinator};
 use super::machine::TransactionRejection;
 use crate::codec::message;
-use crate::context::{RequestContext, TopicClientRole};
+use crate::context::{DeniedKafkaAccess, RequestContext, TopicClientRole};
 use crate::error_code::ErrorCode;
 use service_partitions::{Error as LogError, Partition, Producer};
 
@@ -71,9 +71,10 @@ async fn init_producer(
     };
     let Some(id) = &request.transactional_id else {
         // Each id is recorded for a while.
-        if context.caller.may_add_through("kafka").is_err() {
-            return Err(ErrorCode::ClusterAuthorizationFailed);
-        }
+        context
+            .caller
+            .may_add_through("kafka")
+            .map_err(|error| context.refuse(DeniedKafkaAccess::ProducerId, &error.message))?;
         // As in Kafka, a producer that is only idempotent always gets a new id.
         let id = context.broker.log.new_producer_id().await.map_err(|error| {
             tracing::debug!(%error, "no producer id was issued");
@@ -148,9 +149,7 @@ pub(super) fn coordinator<'a>(
     if !(1..=TRANSACTIONAL_ID_BYTES_MAX).contains(&id.len()) {
         return Err(ErrorCode::InvalidRequest);
     }
-    context
-        .authorize_use(TopicClientRole::Producer, id)
-        .map_err(|_| ErrorCode::TransactionalIdAuthorizationFailed)?;
+    context.authorize_transaction(id)?;
     let id = if context.caller.only_adds_through("kafka") {
         format!("{id}@{}", context.caller.name())
     } else {

@@ -4,7 +4,7 @@ use super::api::TopicIndexes;
 use super::machine::{TopicPartitions, TransactionRecord, TransactionState};
 use super::store::{TransactionStore, parse_record_key};
 use crate::codec::message;
-use crate::context::RequestContext;
+use crate::context::{DeniedKafkaAccess, RequestContext};
 use crate::error_code::ErrorCode;
 use client::ClusterTime;
 use common::btree::CollectBTree;
@@ -66,7 +66,10 @@ pub(crate) async fn describe_transactions(
 }
 
 async fn describe(context: &RequestContext, id: &str) -> Result<TransactionDescription, ErrorCode> {
-    context.authorize_topic(Right::Read, id).map_err(|_| ErrorCode::TransactionalIdAuthorizationFailed)?;
+    context
+        .caller
+        .may_access_topic(Right::Read, id)
+        .map_err(|error| context.refuse(DeniedKafkaAccess::Transaction, &error.message))?;
     let host = &context.broker.host;
     let stored = TransactionStore::new(host).read(id).await.map_err(|error| match error {
         client::Error::Rejected { code: client::Code::KeyTooLarge, .. } => ErrorCode::TransactionalIdNotFound,
@@ -75,7 +78,7 @@ async fn describe(context: &RequestContext, id: &str) -> Result<TransactionDescr
     let record = stored.ok_or(ErrorCode::TransactionalIdNotFound)?.record;
     let now = host.cluster_time().await.map_err(|_| ErrorCode::CoordinatorNotAvailable)?;
     let topics = running(&record).into_iter().flat_map(|(_, topics)| topics);
-    let topics = topics.filter(|topic| context.authorize_topic(Right::Read, &topic.name).is_ok());
+    let topics = topics.filter(|topic| context.caller.may_access_topic(Right::Read, &topic.name).is_ok());
     let to_indexes = |topic: &TopicPartitions| TopicIndexes {
         name: topic.name.clone(),
         partitions: topic.indexes.iter().map(|index| index.cast_signed()).collect(),
@@ -117,7 +120,7 @@ async fn list(
         for stored in page.records.iter().filter(|stored| context.broker.is_coordinator_of(&stored.key)) {
             if let (Some(id), Some(record)) = (parse_record_key(&stored.key), from_json(&stored.value))
                 && request.selects(&record, now)
-                && context.authorize_topic(Right::Read, id).is_ok()
+                && context.caller.may_access_topic(Right::Read, id).is_ok()
             {
                 let (producer_id, state) = (record.producer().id, state_name(&record).to_owned());
                 listings.push(TransactionListing { transactional_id: id.to_owned(), producer_id, state });

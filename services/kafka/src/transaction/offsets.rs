@@ -50,7 +50,7 @@ pub(crate) async fn add_offsets_to_txn(
 ) -> ErrorCodeResponse {
     let producer = Producer { id: request.producer_id, epoch: request.producer_epoch };
     let add = async {
-        authorize_consumer(&context.caller, &request.group_id)?;
+        authorize_consumer(context, &request.group_id)?;
         check_group_id(&request.group_id)?;
         let added =
             coordinator(context, &request.transactional_id)?.add_group(producer, &request.group_id).await;
