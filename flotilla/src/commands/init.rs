@@ -17,17 +17,21 @@ use service_cli::profile::{ClusterProfile, ProfileStore};
 use service_cli::terminal::{format_table, print_note};
 use service_cli::{Failure, GlobalFlagsAndEnv};
 use std::fs::{self, DirBuilder, File};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const FILE_BYTES_MAX: usize = 16 << 20;
 
+/// How long `--recreate` waits for each node of the old cluster.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Prepare a cluster with TLS and tokens: a folder for each machine, and the admin's profile.
 ///
 /// Copy the files of CLUSTER/HOST to /etc/flotilla on each machine, and run `systemctl enable --now flotilla` there. For loopback
 /// addresses, run `flotilla server --config CLUSTER/HOST/flotilla.toml` instead. The folder remembers the options, and a later
-/// call adds to them. The command contacts no machine.
+/// call adds to them. Only --recreate contacts the machines, to check that the old nodes have stopped.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   flotilla init orders 10.0.0.1 10.0.0.2 10.0.0.3 --services redis,s3,kafka,balancer
@@ -35,7 +39,8 @@ const FILE_BYTES_MAX: usize = 16 << 20;
   flotilla init orders --add 10.0.0.4
   flotilla init orders --renew              then copy the files; nodes need no restart
 
-Exit codes: 0 done, 1 a file cannot be written or belongs to another cluster, 2 wrong command line.")]
+Exit codes: 0 done, 1 a file cannot be written or belongs to another cluster, or an old node runs,
+2 wrong command line.")]
 pub(crate) struct InitArgs {
     #[command(flatten)]
     plan: ClusterPlanArgs,
@@ -80,8 +85,10 @@ pub(crate) fn run(args: &InitArgs, invocation: &GlobalFlagsAndEnv) -> Result<(),
     if before.is_none() {
         plan.first_token = create_admin_profile(&plan, &folder, store)?.to_digest_text();
         profile::warn_of_overriding_variables(invocation);
-    } else if args.plan.recreate {
+    } else if let (true, Some(before), Some(stored)) = (args.plan.recreate, &before, &stored) {
+        require_stopped_nodes(before)?;
         plan.first_token = current_admin_token(&plan, &folder, store)?.to_digest_text();
+        archive_plan(&folder, stored)?;
     }
     let authority = read_authority(&folder)?;
     let renews = args.renew || before.as_ref().is_none_or(|before| before.names != plan.names);
@@ -139,6 +146,33 @@ fn create_admin_profile(plan: &ClusterPlan, folder: &Path, store: &ProfileStore)
         file.display()
     ));
     Ok(token)
+}
+
+/// An open port counts as a node, because one with an expired certificate or without a quorum still has its data.
+fn require_stopped_nodes(plan: &ClusterPlan) -> Result<(), Failure> {
+    let accepts = |socket: SocketAddr| TcpStream::connect_timeout(&socket, PROBE_TIMEOUT).is_ok();
+    for address in plan.http_addresses() {
+        if address.to_socket_addrs().is_ok_and(|mut sockets| sockets.any(accepts)) {
+            return Err(Failure::Failed(format!(
+                "the node at {address} still answers: --recreate is for a cluster that has lost all disks; if so, stop its nodes"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Keeps the old nodes' ids, in case those were only unreachable. It never replaces an earlier plan.
+fn archive_plan(folder: &Path, text: &str) -> Result<(), Failure> {
+    let mut number = 1_u32;
+    loop {
+        let file = folder.join(format!("cluster.toml.{number}"));
+        if read_if_present(&file)?.is_none_or(|archived| archived == text) {
+            AtomicFile::write(&file, text, SECRET)?;
+            print_note(&format!("the old plan is kept as {}", file.display()));
+            return Ok(());
+        }
+        number += 1;
+    }
 }
 
 /// The token in the admin's profile, which a rotation may have changed since the cluster was founded.

@@ -23,7 +23,7 @@ fn folders_and_profile_make_a_cluster() {
         node
     };
     succeed(&format!("init orders 127.0.0.1 --port {port}"));
-    let _first = start("127.0.0.1");
+    let first = start("127.0.0.1");
     succeed("kv put greeting hello");
     assert_eq!(run_in(home, "kv get greeting --token-file orders/127.0.0.1/first-token").code(), Some(1));
     let token = succeed("token rotate admin --keep 1m");
@@ -32,14 +32,24 @@ fn folders_and_profile_make_a_cluster() {
     assert!(!succeed("profile list --output json").contains(token.trim()));
     fs::copy(home.join("flotilla/profiles/orders.toml"), home.join("copy.toml")).unwrap();
     succeed("init orders --add 127.0.0.2");
-    let _second = start("127.0.0.2");
+    let second = start("127.0.0.2");
     assert_eq!(succeed(&format!("kv get greeting --nodes 127.0.0.2:{port}")).trim(), "hello");
     assert!(!succeed("profile show ./copy.toml").contains("127.0.0.2"));
     succeed("profile refresh --profile ./copy.toml");
     assert!(succeed("profile show ./copy.toml").contains("127.0.0.2"));
 
+    let read = |file: &str| fs::read_to_string(home.join("orders").join(file)).unwrap();
+    let old_plan = read("cluster.toml");
+    for node in [first, second] {
+        assert_eq!(run_in(home, "init orders 127.0.0.3 --recreate").code(), Some(1));
+        assert_eq!(read("cluster.toml"), old_plan);
+        drop(node);
+    }
     // The new cluster waits for no former member, and admits the rotated token.
-    succeed("init orders 127.0.0.3 --recreate");
+    for _ in 0..2 {
+        succeed("init orders 127.0.0.3 --recreate");
+        assert_eq!(read("cluster.toml.1"), old_plan);
+    }
     let _recreated = start("127.0.0.3");
     assert!(!succeed("profile show").contains("127.0.0.2"));
     assert_eq!(succeed("kv put greeting again").trim(), "version 1");
