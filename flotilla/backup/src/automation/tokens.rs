@@ -61,9 +61,11 @@ impl BackupTokens {
         let (client, mut inactive, mut puts) = (target.client.space(SPACE), self.records.clone(), Vec::new());
         for (name, own) in read_records(&client, TOKEN_KEY_PREFIX).await? {
             if self.has_retired(&name, &own, now_ms) {
-                observer.warn(&format!(
-                    "the backup's cluster had rotated or revoked this cluster's token {name}: once tokens are resumed, use an admin's token of the backup"
-                ));
+                if !self.keeps_secrets(&name, &own) {
+                    observer.warn(&format!(
+                        "the backup's cluster had rotated or revoked this cluster's token {name}: once tokens are resumed, use an admin's token of the backup"
+                    ));
+                }
                 puts.push((format!("{RETIRED}{name}"), own));
             } else if inactive.remove(&name).is_some_and(|old| secrets_of(&old) != secrets_of(&own)) {
                 observer.warn(&format!(
@@ -78,6 +80,12 @@ impl BackupTokens {
             commit(target.fenced(transaction)).await?;
         }
         Ok(())
+    }
+
+    /// Whether the backup's token has all secrets of `own` unchanged, as when the cluster was founded with the latest of a rotation.
+    fn keeps_secrets(&self, name: &str, own: &[u8]) -> bool {
+        let kept = self.records.get(name).and_then(|old| secrets_of(old)).unwrap_or_default();
+        secrets_of(own).is_some_and(|secrets| secrets.iter().all(|secret| kept.contains(secret)))
     }
 
     /// Never if that would leave no admin, as with a partial backup.
@@ -203,6 +211,18 @@ mod tests {
             }
         }
         assert!(needs_scopes_level(access::APPLICATIONS_SPACE, b"key", b"{}"));
+    }
+
+    /// A restore warns the holder of a rotation's old secret, but not the holder of its new one.
+    #[test]
+    fn the_latest_secret_of_a_rotation_is_kept() {
+        let secrets = [("1", 5), ("2", 9)]
+            .map(|(digit, until_ms)| serde_json::json!({"sha256": digit.repeat(64), "until_ms": until_ms}));
+        let rotated = serde_json::json!({"grant": {"role": "admin"}, "secrets": secrets, "created_ms": 0});
+        let mut tokens = BackupTokens::default();
+        tokens.collect(SPACE, b"{tokens}/first", rotated.to_string().as_bytes());
+        assert!(tokens.keeps_secrets("first", &admin("2")));
+        assert!(!tokens.keeps_secrets("first", &admin("1")));
     }
 
     /// A secret is retired if the backup's cluster has rotated or revoked it, and still has an admin.

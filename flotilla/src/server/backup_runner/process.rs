@@ -5,6 +5,7 @@ use crate::server::reexec::own_program;
 use flotilla_backup::node_free_bytes_min;
 use proto::{ClusterMap, NodeId};
 use serde_json::Value;
+use service_cli::ConnectionAdvice;
 use shardctrler::BackupState;
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
@@ -54,7 +55,7 @@ impl BackupLauncher {
         let mut child = self.build_command(state, map, node, key_reserve_bytes)?.spawn().map_err(failed)?;
         let _stdin = child.stdin.take();
         let output = child.wait_with_output().await.map_err(failed)?;
-        for line in String::from_utf8_lossy(&output.stderr).lines() {
+        for line in reword_for_node(&output.stderr).lines() {
             tracing::warn!(%node, "scheduled backup: {line}");
         }
         Ok(BackupOutcome::from_output(&output))
@@ -114,7 +115,7 @@ impl BackupOutcome {
 
     fn from_output(Output { status, stdout, stderr }: &Output) -> Self {
         let (summary, stderr) =
-            (serde_json::from_slice::<Value>(stdout).unwrap_or_default(), String::from_utf8_lossy(stderr));
+            (serde_json::from_slice::<Value>(stdout).unwrap_or_default(), reword_for_node(stderr));
         let location = summary["folder"].as_str().map(str::to_owned);
         let error = (!status.success() || location.is_none()).then(|| {
             match stderr.lines().find_map(|line| line.strip_prefix("flotilla: ")) {
@@ -123,5 +124,27 @@ impl BackupOutcome {
             }
         });
         Self { location, is_damaged: status.code() == Some(DAMAGED_EXIT_CODE.into()), error }
+    }
+}
+
+/// The child advises its own flag, which an operator can set only through the node's setting.
+fn reword_for_node(stderr: &[u8]) -> String {
+    let advice = "set backup.token_file on each node to a file with a token of the role backup";
+    String::from_utf8_lossy(stderr).replace(ConnectionAdvice::Token.advice(), advice)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A refused token leads the operator to the node's setting.
+    #[test]
+    fn a_refusal_names_the_setting() {
+        let refusal =
+            client::Error::Rejected { code: client::Code::Unauthorized, message: "no token".into() };
+        let stderr = format!("flotilla: {}\n", service_cli::Failure::from(refusal)).into_bytes();
+        let output = Output { status: Default::default(), stdout: Vec::new(), stderr };
+        let error = BackupOutcome::from_output(&output).error.unwrap();
+        assert!(error.contains("backup.token_file") && !error.contains("--token-file"), "{error}");
     }
 }
