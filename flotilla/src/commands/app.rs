@@ -17,14 +17,14 @@ use serde_json::{Value, json};
 use service_cli::arguments::parse_duration;
 use service_cli::output::OutputFormat;
 use service_cli::terminal::{format_columns, format_table, print_data, print_note, print_text};
-use service_cli::{Failure, NodesFlag, RouteCall};
+use service_cli::{Failure, NodesFlag, RouteCall, credentials};
 use std::path::Path;
 use std::time::Duration;
 
 const EXIT_CODES: &str = "Exit codes:
   0  done
   1  refused or incomplete: remove the cause, and repeat the command
-  2  the command line is wrong
+  2  the command line is wrong, or `env` finds no profile of the application
   3  the application does not exist
   5  a step may or may not have happened: repeat the command";
 
@@ -171,6 +171,9 @@ struct AppReport {
 
 /// Runs the command.
 pub(crate) async fn run(AppArgs { nodes, output, command }: AppArgs) -> Result<(), Failure> {
+    if !matches!(command, AppCommand::Env(_) | AppCommand::List) {
+        refuse_application_profile()?;
+    }
     let client = &nodes.connect().await?;
     let report = match command {
         AppCommand::Create(args) => create(client, &nodes, args).await?,
@@ -185,6 +188,20 @@ pub(crate) async fn run(AppArgs { nodes, output, command }: AppArgs) -> Result<(
     match output {
         OutputFormat::Text => print_text(&report.text),
         OutputFormat::Json => print_data(&format!("{}\n", report.json)),
+    }
+}
+
+/// The nodes would refuse it too, but name only an internal key.
+fn refuse_application_profile() -> Result<(), Failure> {
+    match credentials::process_profile() {
+        Some(own) if own.application.is_some() && own.token.as_deref() == credentials::process_token() => {
+            Err(Failure::Failed(format!(
+                "this needs an admin's token, but the profile {} is an application's: say --profile {}",
+                own.name,
+                own.cluster()
+            )))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -215,7 +232,13 @@ async fn create(client: &Client, nodes: &NodesFlag, args: AppCreateArgs) -> Resu
 
 async fn list(client: &Client) -> Result<AppReport, Failure> {
     let applications: Vec<Application> = RouteCall::get("/v1/services/applications").fetch(client).await?;
-    let rows = applications.iter().map(|application| summarize(application).to_vec());
+    // A caller that may not list the tokens still sees the records.
+    let tokens = RouteCall::get("/v1/tokens").send(client).await.ok();
+    let lacks_token =
+        |name: &str| tokens.as_ref().is_some_and(|tokens| tokens["reach"][name]["scopes"][0].is_null());
+    let rows = applications
+        .iter()
+        .map(|application| summarize(application, lacks_token(&application.name)).to_vec());
     let text = format_table(&["APPLICATION", "STATE", "REDIS", "BUCKETS", "DOMAINS"], rows);
     Ok(AppReport { text, json: json!({"applications": applications}) })
 }
@@ -296,7 +319,7 @@ async fn describe(admin: ApplicationAdmin<'_>, profile: Option<&Path>) -> Result
         ));
     }
     let labels = ["application", "state", "Redis database", "buckets", "domains"];
-    let mut rows = Vec::from_iter(labels.into_iter().zip(summarize(&application)));
+    let mut rows = Vec::from_iter(labels.into_iter().zip(summarize(&application, scopes.is_empty())));
     rows.extend([("key space", application.space()), ("topics", application.prefix() + "*")]);
     rows.extend(application.s3_public_url.clone().map(|url| ("S3 for browsers", url)));
     rows.extend(scopes.iter().map(|scope| ("scope", scope.clone())));
@@ -311,8 +334,13 @@ async fn describe(admin: ApplicationAdmin<'_>, profile: Option<&Path>) -> Result
     Ok(AppReport { text: format_columns(&rows), json })
 }
 
-fn summarize(Application { name, state, redis_database, buckets, domains, .. }: &Application) -> [String; 5] {
+fn summarize(application: &Application, lacks_token: bool) -> [String; 5] {
+    let Application { name, state, redis_database, buckets, domains, .. } = application;
+    let state = match state {
+        ApplicationState::Ready if lacks_token => "no token".to_owned(),
+        _ => format!("{state:?}").to_lowercase(),
+    };
     let database = redis_database.map(|database| database.to_string()).unwrap_or_default();
-    [name.clone(), format!("{state:?}").to_lowercase(), database, buckets.join(" "), domains.join(" ")]
+    [name.clone(), state, database, buckets.join(" "), domains.join(" ")]
         .map(|text| if text.is_empty() { "-".to_owned() } else { text })
 }

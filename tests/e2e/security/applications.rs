@@ -119,6 +119,17 @@ async fn applications_are_isolated_from_creation_to_deletion() {
     admin.run("app edit shop --remove-domain typo.test").await.expect(0, &["has no domain typo.test"]);
     admin.run("app create first").await.expect(1, &["there is a token first"]);
     admin.run("app env shop").await.expect(1, &["needs the token of shop"]);
+    let profile = created[0]["profile"].as_str().expect("a path");
+    for (line, code, message) in [
+        ("app rotate shop", 1, "needs an admin's token"),
+        ("app env shop --host wrong.test", 0, "not for wrong.test"),
+        ("app env shpo", 2, "there is no profile"),
+    ] {
+        let words = Vec::from_iter(line.split(' ').chain(["--profile", profile]));
+        output(flotilla().args(words).env("XDG_CONFIG_HOME", admin.home.root()))
+            .await
+            .expect(code, &[message]);
+    }
 
     let (mut own_redis, mut other_redis) = (admin.redis("shop").await, admin.redis("shop-x").await);
     assert_eq!(own_redis.call("SET session 1").await, "+OK");
@@ -203,10 +214,13 @@ async fn an_application_inherits_no_settings_or_tokens() {
     })
     .await;
 
+    assert!(admin.run("app list").await.text().contains("ready"));
     admin.json("token edit queue --role write").await;
     admin.run("app rotate queue").await.expect(1, &["a role instead of scopes"]);
     admin.run("token delete queue").await.expect(0, &[]);
     admin.run("app show queue").await.expect(0, &["has no token"]);
+    assert!(admin.run("app list").await.text().contains("no token"));
+    admin.run("app rotate queue").await.expect(1, &["flotilla app create queue"]);
     dev.api(1).call("PUT /v1/spaces/access/kv/%7Btokens%7Dinactive%2Fqueue", json!({})).await;
     admin.run("app create queue").await.expect(1, &["resume tokens"]);
     admin.run("token delete queue").await.expect(0, &[]);

@@ -4,11 +4,16 @@ use access::Token;
 use applications::{
     discover, format_docker_env, format_dotenv, format_kubernetes, parse_application_name, variables,
 };
-use client::Client;
+use client::{Client, TlsMismatch};
+use common::task::join_all;
 use service_cli::output::OutputFormat;
 use service_cli::profile::APPLICATION_ARG;
 use service_cli::terminal::{print_data, print_note};
 use service_cli::{Failure, credentials};
+use std::net::IpAddr;
+use std::time::Duration;
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 const KUBERNETES_CA_PATH: &str = "/etc/flotilla/ca.crt";
 
@@ -67,6 +72,12 @@ pub(super) async fn print_variables(
     }
     if let Some(host) = &host {
         settings.use_shared_host(host);
+        let cluster = client.cached_cluster();
+        let probes =
+            Vec::from_iter(cluster.nodes.iter().map(|node| find_certificate_fault(client, &node.http, host)));
+        for fault in join_all(probes).await.into_iter().flatten() {
+            print_note(&format!("warning: {fault}; `flotilla init CLUSTER --name {host}` adds the name"));
+        }
     }
     let (mut secrets, authority) = (settings.credentials(token), credentials::authority_pem()?);
     secrets.ca_file = ca_path.or_else(|| match format {
@@ -80,4 +91,24 @@ pub(super) async fn print_variables(
         VariableFormat::Json => format!("{}\n", serde_json::json!(variables)),
         VariableFormat::Kubernetes => format_kubernetes(&name, &variables, authority.as_deref()),
     })
+}
+
+/// Why a client that knows the node at `address` as `host` would refuse its certificate. It never contacts `host`, which may
+/// resolve only where the program runs, and so it cannot check an IP address.
+async fn find_certificate_fault(client: &Client, address: &str, host: &str) -> Option<String> {
+    let credentials = client.credentials();
+    if !credentials.encrypts() || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok() {
+        return None;
+    }
+    let sockets = Vec::from_iter(tokio::net::lookup_host(address).await.ok()?);
+    let alias = format!("{host}:{}", sockets.first()?.port());
+    let http = credentials
+        .http()
+        .resolve_to_addrs(&host.to_ascii_lowercase(), &sockets)
+        .timeout(PROBE_TIMEOUT)
+        .build()
+        .ok()?;
+    let error = http.get(credentials.url(&alias, "/healthz")).send().await.err()?;
+    let mismatch = credentials.misfit(&http, &alias, &error).await?;
+    matches!(mismatch, TlsMismatch::Certificate(_)).then(|| format!("{address}: {mismatch}"))
 }

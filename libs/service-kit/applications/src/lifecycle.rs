@@ -132,8 +132,11 @@ impl<'a> ApplicationAdmin<'a> {
 
     /// Returns a new secret. Earlier ones end after `keep`, at the latest.
     pub async fn rotate(self, keep: Duration) -> Result<String, Failure> {
+        let scopes = self.scopes().await?.ok_or_else(|| {
+            Failure::Failed(format!("{0} has no token: `flotilla app create {0}` issues one", self.name))
+        })?;
         // A restore keeps the cluster's own token of a name. It may be an admin's, which no application's profile must get.
-        if self.scopes().await?.is_some_and(|scopes| scopes.is_empty()) {
+        if scopes.is_empty() {
             return Err(Failure::Failed(format!(
                 "the token {0} has a role instead of scopes, so it is no application's: see `flotilla token show {0}`",
                 self.name
