@@ -41,7 +41,7 @@ use greeting::DevClusterGreeting;
 use kvserver::NodeConfig;
 use proto::NodeId;
 use rustix::fs::Mode;
-use security::{DevProfileGuard, secure_nodes};
+use security::{DevApplicationProfilesGuard, DevProfileGuard, secure_nodes};
 use service_cli::Failure;
 use service_cli::profile::ProfileStore;
 use service_cli::program::{END_TIME_MIN, EXIT_CLUSTER, ForwardedSignalReceiver, exit_code};
@@ -163,8 +163,12 @@ async fn serve_until_signal(
     let admin = args.secure.then(|| secure_nodes(&mut configs, &place.absolute_path()?)).transpose()?;
     let data = place.path();
     let mut published: Option<DevProfileGuard> = None;
+    let mut application_profiles: Option<DevApplicationProfilesGuard> = None;
     let greeting = |parts: &[PartStatus]| {
         let store = context.profiles.as_ref();
+        if let Some(guard) = store.and_then(|store| DevApplicationProfilesGuard::new(store, args)) {
+            application_profiles.replace(guard);
+        }
         match store.map_or(Ok(None), |store| DevProfileGuard::publish(store, args, admin.as_ref())) {
             Ok(guard) => published = guard,
             Err(failure) => tracing::warn!("cannot update your profiles: {failure}"),

@@ -112,9 +112,58 @@ impl Drop for DevProfileGuard {
     }
 }
 
+/// When dropped, deletes the profiles `dev.APPLICATION` that were written for a throwaway cluster without TLS.
+pub(super) struct DevApplicationProfilesGuard {
+    store: ProfileStore,
+    first_node: String,
+    /// These may belong to a kept cluster that uses the same ports at other times.
+    earlier_names: Vec<String>,
+}
+
+impl DevApplicationProfilesGuard {
+    /// Call it once the nodes listen. `None` if the cluster is kept, or the profiles cannot be listed.
+    pub(super) fn new(store: &ProfileStore, args: &DevArgs) -> Option<Self> {
+        let earlier_names = store.names().ok().filter(|_| args.data.is_none())?;
+        Some(Self { store: store.clone(), first_node: args.http_address(1), earlier_names })
+    }
+
+    fn delete_profiles(&self) -> Result<(), Failure> {
+        for name in self.store.names()? {
+            let is_new = name.starts_with("dev.") && !self.earlier_names.contains(&name);
+            if is_new && self.store.load(&name)?.nodes.contains(&self.first_node) {
+                self.store.delete(&name)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Drop for DevApplicationProfilesGuard {
+    fn drop(&mut self) {
+        if let Err(failure) = self.delete_profiles() {
+            tracing::warn!("cannot delete the applications' profiles: {failure}");
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A throwaway cluster takes its applications' profiles with it, and no others.
+    #[test]
+    fn application_profiles_end_with_their_cluster() {
+        let home = tempfile::tempdir().unwrap();
+        let store = ProfileStore::locate(Some(home.path().into()), None);
+        let args = DevArgs { port: 7100, ..DevArgs::default() };
+        let save = |name: &str, node: String| store.save(&ClusterProfile::new(name, vec![node])).unwrap();
+        save("dev.kept", args.http_address(1));
+        let guard = DevApplicationProfilesGuard::new(&store, &args);
+        save("dev.shop", args.http_address(1));
+        save("dev.other", "127.0.0.1:8101".to_owned());
+        drop(guard);
+        assert_eq!(store.names().unwrap(), ["dev.kept", "dev.other"]);
+    }
 
     /// The profile never displaces the user's current one. It ends with the cluster, or after a kill with the next start.
     #[test]
