@@ -347,6 +347,8 @@ mod tests {
             ("balancer --timeout=1s -- set -file", "set"),
             ("pubsub keep --timeout 1s", "show"),
             ("pubsub help", ""),
+            ("cert remove shop.test", "delete"),
+            ("cert remove n1=10.0.0.1", ""),
             ("kv put k -o", "put"),
             ("work delete", "show"),
             ("work run", "show"),

@@ -74,7 +74,7 @@ pub enum StoredCertificateCommand {
     },
     /// Stop serving and renewing a certificate; it is not revoked
     #[command(
-        alias = "rm",
+        aliases = ["rm", "del", "remove"],
         after_help = "Examples:
   flotilla cert delete shop.example.com"
     )]
