@@ -24,7 +24,7 @@ pub(super) struct AppEnvArgs {
     name: String,
     /// The kind of file to print
     #[arg(long, value_enum, default_value = "dotenv")]
-    format: VariableFormat,
+    format: EnvFileFormat,
     /// A name for all nodes, in place of their own; their certificates must include it
     #[arg(long, value_name = "HOST", value_parser = parse_host)]
     host: Option<String>,
@@ -34,7 +34,7 @@ pub(super) struct AppEnvArgs {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum VariableFormat {
+enum EnvFileFormat {
     /// For sh, systemd, Docker Compose and dotenv libraries
     Dotenv,
     /// Without quotes, for `docker run --env-file`
@@ -81,15 +81,15 @@ pub(super) async fn print_variables(
     }
     let (mut secrets, authority) = (settings.credentials(token), credentials::authority_pem()?);
     secrets.ca_file = ca_path.or_else(|| match format {
-        VariableFormat::Kubernetes => authority.as_ref().map(|_| KUBERNETES_CA_PATH.to_owned()),
+        EnvFileFormat::Kubernetes => authority.as_ref().map(|_| KUBERNETES_CA_PATH.to_owned()),
         _ => Some(std::path::absolute(credentials::ca_file()?).ok()?.display().to_string()),
     });
     let variables = variables(&settings.application, &secrets, &settings.addresses);
-    print_data(&match if output == OutputFormat::Json { VariableFormat::Json } else { format } {
-        VariableFormat::Dotenv => format_dotenv(&variables).map_err(Failure::Failed)?,
-        VariableFormat::Docker => format_docker_env(&variables).map_err(Failure::Failed)?,
-        VariableFormat::Json => format!("{}\n", serde_json::json!(variables)),
-        VariableFormat::Kubernetes => format_kubernetes(&name, &variables, authority.as_deref()),
+    print_data(&match if output == OutputFormat::Json { EnvFileFormat::Json } else { format } {
+        EnvFileFormat::Dotenv => format_dotenv(&variables).map_err(Failure::Failed)?,
+        EnvFileFormat::Docker => format_docker_env(&variables).map_err(Failure::Failed)?,
+        EnvFileFormat::Json => format!("{}\n", serde_json::json!(variables)),
+        EnvFileFormat::Kubernetes => format_kubernetes(&name, &variables, authority.as_deref()),
     })
 }
 

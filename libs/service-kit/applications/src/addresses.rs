@@ -53,13 +53,13 @@ impl ServiceAddress {
 
 /// Each node's last answer.
 #[derive(Default)]
-struct AddressCache(Mutex<BTreeMap<NodeId, Vec<ServiceAddress>>>);
+struct ServiceAddressCache(Mutex<BTreeMap<NodeId, Vec<ServiceAddress>>>);
 
 /// The addresses of all nodes, and the ids of those that did not answer. Their last known addresses come last.
 pub async fn survey_addresses(host: &Host) -> Result<(Vec<ServiceAddress>, Vec<u64>), Error> {
     let nodes = host.nodes().await?;
     let answers = join_all(nodes.iter().map(|node| fetch_addresses(host, node))).await;
-    let cache = host.shared::<AddressCache>();
+    let cache = host.shared::<ServiceAddressCache>();
     let mut cache = cache.0.lock();
     cache.retain(|id, _| nodes.iter().any(|node| node.id == *id));
     let (mut addresses, mut silent) = (Vec::new(), Vec::new());

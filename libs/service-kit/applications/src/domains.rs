@@ -14,7 +14,7 @@ const SILENCE_MS: u64 = 3_000;
 
 /// A change to the routes of the pool that has an application's name.
 #[derive(Clone, Copy)]
-pub(crate) enum RouteEdit<'a> {
+pub(crate) enum BalancerRouteEdit<'a> {
     Hosts { added: &'a [String], removed: &'a [String] },
     RemoveAll,
 }
@@ -40,7 +40,7 @@ pub fn parse_domain(text: &str) -> Result<String, String> {
     }
 }
 
-impl RouteEdit<'_> {
+impl BalancerRouteEdit<'_> {
     /// The edited document and the revision that it replaces; `None` if nothing changes.
     pub(crate) async fn plan(self, client: &Client, name: &str) -> Result<Option<(u64, String)>, Failure> {
         if matches!(self, Self::Hosts { added: [], removed: [] }) {
@@ -79,20 +79,20 @@ impl RouteEdit<'_> {
 }
 
 impl BalancerDocument {
-    fn edit(&mut self, name: &str, edit: RouteEdit<'_>) -> Result<(), String> {
+    fn edit(&mut self, name: &str, edit: BalancerRouteEdit<'_>) -> Result<(), String> {
         let is_foreign = self.pools.get(name).is_some_and(|pool| pool["service"] != name);
         match edit {
-            RouteEdit::Hosts { .. } if is_foreign => {
+            BalancerRouteEdit::Hosts { .. } if is_foreign => {
                 return Err(format!(
                     "the balancer has a pool {name} with other upstreams: see `flotilla balancer show`"
                 ));
             }
-            RouteEdit::Hosts { added, removed } => {
+            BalancerRouteEdit::Hosts { added, removed } => {
                 self.routes.retain(|route| route["pool"] != name || !removed.contains(&host_of(route)));
                 added.iter().try_for_each(|host| self.add_route(name, host))?;
             }
-            RouteEdit::RemoveAll if is_foreign => {}
-            RouteEdit::RemoveAll => {
+            BalancerRouteEdit::RemoveAll if is_foreign => {}
+            BalancerRouteEdit::RemoveAll => {
                 self.routes.retain(|route| route["pool"] != name);
                 if let Some(Value::Object(ports)) = self.rest.get_mut("ports") {
                     ports.retain(|_, pool| pool.as_str() != Some(name));
@@ -155,13 +155,14 @@ mod tests {
             ("shop", "b.test", true),
             ("shop", "b.test", true),
         ] {
-            let result = document.edit(name, RouteEdit::Hosts { added: &[host.to_owned()], removed: &[] });
+            let result =
+                document.edit(name, BalancerRouteEdit::Hosts { added: &[host.to_owned()], removed: &[] });
             assert_eq!(result.is_ok(), is_added, "{host}");
         }
         assert_eq!(document.routes[3..], [json!({"host": "b.test", "pool": "shop"})]);
         assert_eq!(document.pools["shop"]["silence_ms"], SILENCE_MS);
-        document.edit("shop", RouteEdit::RemoveAll).unwrap();
-        document.edit("old", RouteEdit::RemoveAll).unwrap();
+        document.edit("shop", BalancerRouteEdit::RemoveAll).unwrap();
+        document.edit("old", BalancerRouteEdit::RemoveAll).unwrap();
         assert_eq!(json!(document), original);
     }
 }

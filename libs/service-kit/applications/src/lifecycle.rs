@@ -4,7 +4,7 @@ use crate::addresses::EndpointKind;
 use crate::application::ApplicationState::{Creating, Deleted, Deleting, Ready};
 use crate::application::{Application, ApplicationState, parse_application_name, redis_space};
 use crate::directory::{ApplicationDirectory, REDIS_DATABASES};
-use crate::domains::RouteEdit;
+use crate::domains::BalancerRouteEdit;
 use crate::resources::{
     ensure_bucket, ensure_space, existing_data, has_paused_token, has_space, read_redis_settings,
     reset_redis_settings,
@@ -171,7 +171,8 @@ impl<'a> ApplicationAdmin<'a> {
     }
 
     async fn apply(self, change: &ApplicationChange, may_create: bool) -> Result<Application, Failure> {
-        let routes = RouteEdit::Hosts { added: &change.added_domains, removed: &change.removed_domains };
+        let routes =
+            BalancerRouteEdit::Hosts { added: &change.added_domains, removed: &change.removed_domains };
         // A taken host, or a balancer that is off, must refuse the command before it reserves anything.
         if routes.plan(self.client, self.name).await?.is_some() {
             RouteCall::get("/v1/balancer").send(self.client).await?;
@@ -202,7 +203,7 @@ impl<'a> ApplicationAdmin<'a> {
         let record = self.update(&[Creating, Ready], &record_domains).await?;
         if record.is_none() {
             // A concurrent deletion may have missed them.
-            RouteEdit::RemoveAll.apply(self.client, self.name).await?;
+            BalancerRouteEdit::RemoveAll.apply(self.client, self.name).await?;
         }
         record.ok_or_else(|| self.missing())
     }
@@ -323,7 +324,9 @@ impl<'a> ApplicationAdmin<'a> {
 
     async fn remove_token_and_routes(self) -> Result<(), Failure> {
         match RouteCall::delete(self.token_path()).send(self.client).await {
-            Ok(_) | Err(Failure::Missing(_)) => RouteEdit::RemoveAll.apply(self.client, self.name).await,
+            Ok(_) | Err(Failure::Missing(_)) => {
+                BalancerRouteEdit::RemoveAll.apply(self.client, self.name).await
+            }
             Err(failure) => Err(failure),
         }
     }

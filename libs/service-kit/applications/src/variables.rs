@@ -20,7 +20,8 @@ pub fn variables(
     credentials: &ApplicationCredentials,
     addresses: &[ServiceAddress],
 ) -> ApplicationVariables {
-    let mut builder = VariableBuilder { application, credentials, addresses, variables: BTreeMap::new() };
+    let mut builder =
+        ApplicationVariablesBuilder { application, credentials, addresses, variables: BTreeMap::new() };
     builder.add_api();
     builder.add_redis();
     builder.add_s3();
@@ -29,14 +30,14 @@ pub fn variables(
     builder.variables
 }
 
-struct VariableBuilder<'a> {
+struct ApplicationVariablesBuilder<'a> {
     application: &'a Application,
     credentials: &'a ApplicationCredentials,
     addresses: &'a [ServiceAddress],
     variables: ApplicationVariables,
 }
 
-impl<'a> VariableBuilder<'a> {
+impl<'a> ApplicationVariablesBuilder<'a> {
     fn add_api(&mut self) {
         let Some(at) = self.first(EndpointKind::Http) else { return };
         self.set("FLOTILLA_NODES", self.list_like(at));

@@ -21,16 +21,16 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 const RATE_LIMIT_WAIT: Duration = Duration::from_secs(3_600);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(7 * 86_400);
 
-type ResponseSummary = (StatusCode, Option<Duration>);
+type AcmeResponseSummary = (StatusCode, Option<Duration>);
 
 #[derive(Clone)]
-pub(crate) struct AuthorityClient {
+pub(crate) struct AcmeHttpClient {
     http: reqwest::Client,
     /// The status and requested wait of the last request, if it was answered. The library's errors lack them.
-    last_response: Arc<Mutex<Option<ResponseSummary>>>,
+    last_response: Arc<Mutex<Option<AcmeResponseSummary>>>,
 }
 
-impl AuthorityClient {
+impl AcmeHttpClient {
     /// Trusts the CAs in `directory_ca`, or else the machine's.
     pub(crate) fn new(directory_ca: Option<&str>) -> Result<Self, Failure> {
         let mut builder = external_http_client().https_only(true).timeout(REQUEST_TIMEOUT);
@@ -82,7 +82,7 @@ impl AuthorityClient {
     }
 }
 
-impl HttpClient for AuthorityClient {
+impl HttpClient for AcmeHttpClient {
     fn request(
         &self,
         request: Request<BodyWrapper<Bytes>>,

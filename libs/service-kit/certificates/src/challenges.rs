@@ -25,7 +25,7 @@ const BYPASS_DURATION: Duration = Duration::from_secs(5);
 const READ_INTERVAL_MIN: Duration = Duration::from_millis(50);
 
 /// Key authorizations by token.
-type ChallengeAnswers = BTreeMap<String, String>;
+type AcmeChallengeAnswers = BTreeMap<String, String>;
 
 pub(crate) fn responder(client: Client, mirror: Arc<CertificateMirror>) -> AcmeResponder {
     let reader = Arc::new(SharedChallengeReader::default());
@@ -39,8 +39,8 @@ pub(crate) fn responder(client: Client, mirror: Arc<CertificateMirror>) -> AcmeR
     })
 }
 
-async fn read_answers(client: &Client) -> Option<ChallengeAnswers> {
-    let mut answers = ChallengeAnswers::new();
+async fn read_answers(client: &Client) -> Option<AcmeChallengeAnswers> {
+    let mut answers = AcmeChallengeAnswers::new();
     for record in scan_prefix(client, CHALLENGES).await.ok()? {
         let token = String::from_utf8_lossy(&record.key[CHALLENGES.len()..]);
         answers.insert(token.into_owned(), String::from_utf8_lossy(&record.value).into_owned());
@@ -51,7 +51,7 @@ async fn read_answers(client: &Client) -> Option<ChallengeAnswers> {
 #[derive(Default)]
 struct SharedChallengeReader {
     /// When the last read began, and its result unless it failed or was cancelled.
-    last_read: Mutex<Option<(Instant, Option<ChallengeAnswers>)>>,
+    last_read: Mutex<Option<(Instant, Option<AcmeChallengeAnswers>)>>,
     failed_at: parking_lot::Mutex<Option<Instant>>,
 }
 
@@ -61,7 +61,7 @@ impl SharedChallengeReader {
         &self,
         token: &str,
         is_ordered: bool,
-        read: impl Future<Output = Option<ChallengeAnswers>>,
+        read: impl Future<Output = Option<AcmeChallengeAnswers>>,
     ) -> Option<String> {
         let arrived = Instant::now();
         if !is_ordered && self.failed_at.lock().is_some_and(|failed| arrived < failed + BYPASS_DURATION) {
@@ -94,7 +94,7 @@ mod tests {
     use std::future::pending;
 
     /// The answer is the read's number.
-    async fn counted_read(reads: &Cell<u32>) -> Option<ChallengeAnswers> {
+    async fn counted_read(reads: &Cell<u32>) -> Option<AcmeChallengeAnswers> {
         reads.set(reads.get() + 1);
         Some([("token".to_owned(), reads.get().to_string())].into())
     }

@@ -1,9 +1,9 @@
 //! One attempt to get a certificate (RFC 8555, section 7.4). Each step can be repeated by another node.
 
-use crate::authority::AuthorityClient;
+use crate::authority::AcmeHttpClient;
 use crate::claim::ClaimedRenewal;
 use crate::pem::ValidatedPem;
-use crate::record::{AcmeAuthority, IssuedCertificate, PendingOrder};
+use crate::record::{AcmeAuthority, IssuedCertificate, PendingAcmeOrder};
 use crate::sealing::SealingKey;
 use crate::store::ACCOUNTS;
 use aws_lc_rs::digest::{SHA256, digest};
@@ -21,13 +21,13 @@ const POLLING: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::f
 
 const PROBLEM_PREFIX: &str = "urn:ietf:params:acme:error:";
 
-pub(crate) struct OrderAttempt<'a> {
+pub(crate) struct AcmeOrderAttempt<'a> {
     pub(crate) claim: &'a ClaimedRenewal,
-    pub(crate) http: &'a AuthorityClient,
+    pub(crate) http: &'a AcmeHttpClient,
     pub(crate) key: &'a SealingKey,
 }
 
-impl OrderAttempt<'_> {
+impl AcmeOrderAttempt<'_> {
     pub(crate) async fn run(&self) -> Result<IssuedCertificate, Error> {
         let (mut order, key_pem) = match self.open_order(false).await {
             Err(error) if is_account_gone(&error) => self.open_order(true).await?,
@@ -75,7 +75,7 @@ impl OrderAttempt<'_> {
         let key_pem = KeyPair::generate().map_err(other)?.serialize_pem();
         let identifiers = Vec::from_iter(renewal.domains.iter().cloned().map(Identifier::Dns));
         let order = account.new_order(&NewOrder::new(&identifiers)).await?;
-        self.store_order(Some(PendingOrder {
+        self.store_order(Some(PendingAcmeOrder {
             url: order.url().to_owned(),
             key: self.key.seal(key_pem.as_bytes()),
         }))
@@ -83,7 +83,7 @@ impl OrderAttempt<'_> {
         Ok((order, key_pem))
     }
 
-    async fn store_order(&self, order: Option<PendingOrder>) -> Result<(), Error> {
+    async fn store_order(&self, order: Option<PendingAcmeOrder>) -> Result<(), Error> {
         self.claim
             .update(&|record| record.renewal.get_or_insert_default().order.clone_from(&order))
             .await

@@ -54,7 +54,7 @@ pub(crate) struct AcmeRenewal {
     pub(crate) failures: u32,
     pub(crate) last_error: Option<String>,
     pub(crate) claim: Option<RenewalClaim>,
-    pub(crate) order: Option<PendingOrder>,
+    pub(crate) order: Option<PendingAcmeOrder>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -78,7 +78,7 @@ pub(crate) struct RenewalClaim {
 
 /// Stored before the authority sees the key, so that the next node finishes this order and no second certificate is issued.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct PendingOrder {
+pub(crate) struct PendingAcmeOrder {
     pub(crate) url: String,
     /// PEM.
     pub(crate) key: SealedSecret,

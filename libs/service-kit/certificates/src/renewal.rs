@@ -1,10 +1,10 @@
 //! Finds the records that are due, and stores the outcome of each attempt. Every node runs this; a claim decides which one orders.
 
-use crate::authority::AuthorityClient;
+use crate::authority::AcmeHttpClient;
 use crate::claim::ClaimedRenewal;
 use crate::data_kind::RENEWAL;
 use crate::loader::CertificateMirror;
-use crate::order::{OrderAttempt, describe_error};
+use crate::order::{AcmeOrderAttempt, describe_error};
 use crate::record::IssuedCertificate;
 use crate::sealing::SealingKey;
 use crate::store::{RECORDS, record_name};
@@ -27,7 +27,7 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
 const ERROR_CHARS_MAX: usize = 1_000;
 
 /// The message, and the wait that the authority has asked for.
-type AttemptError = (String, Option<Duration>);
+type RenewalAttemptError = (String, Option<Duration>);
 
 pub(crate) async fn renew_when_due(host: Host) -> Result<(), Failure> {
     let mirror = host.shared::<CertificateMirror>();
@@ -118,10 +118,10 @@ async fn attempt_and_record(claim: &ClaimedRenewal) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn attempt(claim: &ClaimedRenewal, key: &SealingKey) -> Result<IssuedCertificate, AttemptError> {
-    let http = AuthorityClient::new(claim.renewal.authority.directory_ca.as_deref())
+async fn attempt(claim: &ClaimedRenewal, key: &SealingKey) -> Result<IssuedCertificate, RenewalAttemptError> {
+    let http = AcmeHttpClient::new(claim.renewal.authority.directory_ca.as_deref())
         .map_err(|error| (error.to_string(), None))?;
-    let order = OrderAttempt { claim, http: &http, key };
+    let order = AcmeOrderAttempt { claim, http: &http, key };
     let outcome =
         timeout(ATTEMPT_TIMEOUT, order.run()).await.unwrap_or(Err(instant_acme::Error::Timeout(None)));
     outcome.map_err(|error| (describe_error(&error), http.retry_after()))

@@ -3,13 +3,13 @@
 use crate::api::{
     CertificateList, CertificateOrder, CertificateStatus, CertificateUpload, parse_domain, parse_name,
 };
-use crate::authority::AuthorityClient;
+use crate::authority::AcmeHttpClient;
 use crate::data_kind::RENEWAL;
 use crate::loader::CertificateMirror;
 use crate::pem::{PemSections, ValidatedPem};
 use crate::record::{AcmeAuthority, AcmeRenewal, CertificateRecord};
 use crate::sealing::{SealingKey, SigningKeyLoader};
-use crate::store::{CertificateStore, RECORDS, RecordChange, record_key, record_name};
+use crate::store::{CertificateRecordChange, CertificateStore, RECORDS, record_key, record_name};
 use axum::extract::{Path, State};
 use axum::http::{StatusCode, Uri};
 use axum::{Extension, Json};
@@ -27,8 +27,8 @@ const DOMAINS_MAX: usize = 100;
 /// For a URL, an address, and the parts of an external account binding.
 const FIELD_BYTES_MAX: usize = 1_024;
 
-type KeyLoader = Extension<SigningKeyLoader>;
-type StatusResponse = Result<Json<CertificateStatus>, Problem>;
+type SigningKeyLoaderExtension = Extension<SigningKeyLoader>;
+type CertificateStatusResponse = Result<Json<CertificateStatus>, Problem>;
 
 pub(crate) fn certificate_routes(key_loader: &SigningKeyLoader) -> Routes {
     Routes::new()
@@ -47,7 +47,7 @@ pub(crate) fn certificate_routes(key_loader: &SigningKeyLoader) -> Routes {
 
 async fn list(
     State(host): State<Host>,
-    Extension(load_key): KeyLoader,
+    Extension(load_key): SigningKeyLoaderExtension,
 ) -> Result<Json<CertificateList>, Problem> {
     let records = scan_prefix(&CertificateStore::new(&host).client, RECORDS).await?;
     load_key(false).await?;
@@ -65,9 +65,9 @@ async fn list(
 
 async fn show(
     State(host): State<Host>,
-    Extension(load_key): KeyLoader,
+    Extension(load_key): SigningKeyLoaderExtension,
     Path(name): Path<String>,
-) -> StatusResponse {
+) -> CertificateStatusResponse {
     let record = find(&host, &name).await?;
     load_key(false).await?;
     Ok(respond(&host, name, record, now_ms(&host).await?))
@@ -75,9 +75,9 @@ async fn show(
 
 async fn add(
     State(host): State<Host>,
-    Extension(load_key): KeyLoader,
+    Extension(load_key): SigningKeyLoaderExtension,
     JsonBody(upload): JsonBody<CertificateUpload>,
-) -> StatusResponse {
+) -> CertificateStatusResponse {
     let now_ms = now_ms(&host).await?;
     let pem = ValidatedPem::parse(&upload.pem, now_ms).map_err(Problem::bad_request)?;
     let name = parse_name(upload.name.as_ref().unwrap_or(&pem.domains()[0])).map_err(Problem::bad_request)?;
@@ -96,10 +96,10 @@ async fn delete(State(host): State<Host>, Path(name): Path<String>) -> Result<()
 /// Repeating an order that has succeeded asks the authority for nothing.
 async fn order(
     State(host): State<Host>,
-    Extension(load_key): KeyLoader,
+    Extension(load_key): SigningKeyLoaderExtension,
     Path(name): Path<String>,
     JsonBody(mut order): JsonBody<CertificateOrder>,
-) -> StatusResponse {
+) -> CertificateStatusResponse {
     let name = parse_name(&name).map_err(Problem::bad_request)?;
     let binding = normalize_order(&mut order).map_err(Problem::bad_request)?;
     check_not_paused(&host)?;
@@ -131,9 +131,9 @@ async fn order(
 
 async fn renew(
     State(host): State<Host>,
-    Extension(load_key): KeyLoader,
+    Extension(load_key): SigningKeyLoaderExtension,
     Path(name): Path<String>,
-) -> StatusResponse {
+) -> CertificateStatusResponse {
     if find(&host, &name).await?.renewal.is_none() {
         return Err(Problem::bad_request(format!(
             "the certificate {name} was added from files: replace it with `flotilla cert add` or `flotilla cert order`"
@@ -175,7 +175,7 @@ fn normalize_order(order: &mut CertificateOrder) -> Result<Option<(String, Vec<u
         return Err("the directory must be an https:// URL without a password".to_owned());
     }
     if let Some(pem) = &mut order.directory_ca {
-        AuthorityClient::new(Some(pem.as_str()))
+        AcmeHttpClient::new(Some(pem.as_str()))
             .map_err(|error| format!("the directory's CA is unusable: {error}"))?;
         // The file may have had a key too.
         *pem = PemSections::split(pem)?.certificates.concat();
@@ -223,7 +223,12 @@ async fn find(host: &Host, name: &str) -> Result<CertificateRecord, Problem> {
     CertificateStore::new(host).get(name).await?.ok_or_else(|| not_found(name))
 }
 
-async fn update(host: &Host, name: String, change: RecordChange<'_>, now_ms: u64) -> StatusResponse {
+async fn update(
+    host: &Host,
+    name: String,
+    change: CertificateRecordChange<'_>,
+    now_ms: u64,
+) -> CertificateStatusResponse {
     let record =
         CertificateStore::creating(host).update(&name, change).await?.ok_or_else(|| not_found(&name))?;
     Ok(respond(host, name, record, now_ms))

@@ -22,7 +22,7 @@ const CHALLENGE_TTL: Duration = Duration::from_secs(15 * 60);
 const CONFLICTS_MAX: usize = 16;
 
 /// Changes a record, which is empty if there is none. `false` leaves the key as it is.
-pub(crate) type RecordChange<'a> = &'a (dyn Fn(&mut CertificateRecord) -> bool + Sync);
+pub(crate) type CertificateRecordChange<'a> = &'a (dyn Fn(&mut CertificateRecord) -> bool + Sync);
 
 #[derive(Clone)]
 pub(crate) struct CertificateStore {
@@ -49,7 +49,7 @@ impl CertificateStore {
     pub(crate) async fn update(
         &self,
         name: &str,
-        change: RecordChange<'_>,
+        change: CertificateRecordChange<'_>,
     ) -> Result<Option<CertificateRecord>, Error> {
         let mut conflicts = 0;
         loop {

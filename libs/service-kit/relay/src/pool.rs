@@ -40,15 +40,15 @@ pub(crate) struct RelayTarget {
     pub(crate) node: Option<u64>,
 }
 
-pub(crate) struct NodePool {
+pub(crate) struct RelayNodePool {
     pub(crate) dialer: Mutex<Arc<dyn NodeDialer>>,
-    endpoints: Mutex<Vec<Arc<NodeEndpoint>>>,
+    endpoints: Mutex<Vec<Arc<RelayNodeEndpoint>>>,
     /// Rotates connections among equally good nodes.
     turn: AtomicUsize,
 }
 
 /// One service of one node.
-struct NodeEndpoint {
+struct RelayNodeEndpoint {
     address: ServiceAddress,
     ejection: EjectionState,
     /// Shared by the node's endpoints.
@@ -69,7 +69,7 @@ struct NodeProbeState {
     missed_rounds: u32,
 }
 
-impl NodePool {
+impl RelayNodePool {
     pub(crate) fn new(dialer: Arc<dyn NodeDialer>, first_turn: usize) -> Self {
         Self { dialer: Mutex::new(dialer), endpoints: Mutex::default(), turn: first_turn.into() }
     }
@@ -84,7 +84,7 @@ impl NodePool {
             let health = of_node.clone().next().map(|known| known.health.clone()).unwrap_or_default();
             let same = of_node.find(|known| known.address == *address).cloned();
             endpoints.push(same.unwrap_or_else(|| {
-                Arc::new(NodeEndpoint {
+                Arc::new(RelayNodeEndpoint {
                     address: address.clone(),
                     ejection: EjectionState::default(),
                     health,
@@ -139,7 +139,10 @@ impl NodePool {
         }
     }
 
-    async fn connect(&self, target: RelayTarget) -> io::Result<(Arc<NodeEndpoint>, Box<dyn ProxiedStream>)> {
+    async fn connect(
+        &self,
+        target: RelayTarget,
+    ) -> io::Result<(Arc<RelayNodeEndpoint>, Box<dyn ProxiedStream>)> {
         let (deadline, turn) = (Instant::now() + ACCEPT_TIMEOUT, self.turn.fetch_add(1, Relaxed));
         while Instant::now() < deadline {
             let mut candidates = self.endpoints_of(target.kind);
@@ -170,7 +173,7 @@ impl NodePool {
         }
     }
 
-    fn endpoints_of(&self, kind: EndpointKind) -> Vec<Arc<NodeEndpoint>> {
+    fn endpoints_of(&self, kind: EndpointKind) -> Vec<Arc<RelayNodeEndpoint>> {
         self.endpoints.lock().iter().filter(|endpoint| endpoint.address.kind == kind).cloned().collect()
     }
 
@@ -179,7 +182,7 @@ impl NodePool {
     }
 }
 
-impl NodeEndpoint {
+impl RelayNodeEndpoint {
     /// The lowest is tried first.
     fn rank(&self, target: RelayTarget) -> [bool; 4] {
         let probes = self.health.probes.lock();

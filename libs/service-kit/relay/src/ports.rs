@@ -1,7 +1,7 @@
 //! The loopback ports: one for each service, and one for each Kafka broker. A port stays open for as long as the relay runs.
 
 use crate::dialer::TcpNodeDialer;
-use crate::pool::{NodePool, RelayTarget};
+use crate::pool::{RelayNodePool, RelayTarget};
 use applications::{EndpointKind, ServiceAddress};
 use common::task::SpawnBoxed;
 use proto::kafka_relay::KafkaRelayPorts;
@@ -34,7 +34,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Child processes inherit the listening sockets. So if this process is killed, no other user can take a port and receive the
 /// secrets of a program that is still shutting down.
 pub struct ApplicationRelay {
-    pool: Arc<NodePool>,
+    pool: Arc<RelayNodePool>,
     local_addresses: Vec<ServiceAddress>,
     /// Each change closes the Kafka connections, whose brokers know only the earlier ports.
     kafka_ports: watch::Sender<KafkaRelayPorts>,
@@ -55,7 +55,7 @@ impl ApplicationRelay {
         unanswering: &[u64],
     ) -> io::Result<Self> {
         let pool =
-            Arc::new(NodePool::new(Arc::new(TcpNodeDialer::new(ca_file)?), std::process::id() as usize));
+            Arc::new(RelayNodePool::new(Arc::new(TcpNodeDialer::new(ca_file)?), std::process::id() as usize));
         pool.update(addresses, unanswering);
         let mut relay = Self {
             monitor: common::task::spawn(pool.clone().monitor()),
@@ -153,7 +153,7 @@ fn bind_inheritable() -> io::Result<TcpListener> {
 #[derive(Clone)]
 struct LoopbackPort {
     target: RelayTarget,
-    pool: Arc<NodePool>,
+    pool: Arc<RelayNodePool>,
     kafka_ports: watch::Receiver<KafkaRelayPorts>,
 }
 

@@ -26,7 +26,7 @@ const EXPIRY_WARNING_MS: u64 = 7 * 86_400_000;
 
 /// The services to which a token can be limited.
 #[derive(Default)]
-struct ServiceChoices(OnceLock<Vec<&'static str>>);
+struct TokenServiceChoices(OnceLock<Vec<&'static str>>);
 
 /// The response to `GET /v1/tokens`.
 #[derive(Deserialize)]
@@ -76,7 +76,7 @@ struct AuditEntry {
 
 pub(crate) fn register_service_choices(host: &Host, services: &[Box<dyn Service>]) {
     let names = services.iter().map(|service| service.name()).chain(["cluster"]);
-    host.shared::<ServiceChoices>().0.get_or_init(|| names.collect());
+    host.shared::<TokenServiceChoices>().0.get_or_init(|| names.collect());
 }
 
 pub(crate) async fn show(
@@ -107,7 +107,7 @@ async fn render_page(host: &Host, request: &ConsolePageRequest, token: &str) -> 
         )
     } else {
         let now_ms = host.cluster_time().await?.agreed_unix_ms();
-        let services = host.shared::<ServiceChoices>().0.get().cloned().unwrap_or_default();
+        let services = host.shared::<TokenServiceChoices>().0.get().cloned().unwrap_or_default();
         render_tokens(get_as_caller(host, token, "/v1/tokens").await?, listing, caller, &services, now_ms)
     };
     Ok(html! {
@@ -193,7 +193,7 @@ fn render_token(
         _ => format!("{kind} {}", names.join(", ")),
     });
     let grant = Grant { role: token.role, keys: token.keys.clone(), services: token.services.clone() };
-    let rights = actions::RightsFields::new(&grant, &reach.scopes);
+    let rights = actions::TokenRightsFormFields::new(&grant, &reach.scopes);
     let is_own = token.name == caller.name();
     html! {
         tr data-name=(token.name) {

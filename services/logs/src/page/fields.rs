@@ -13,7 +13,7 @@ const PARENT_BYTES_MAX: usize = 100;
 /// A longer field gets no filter.
 const TERM_BYTES_MAX: usize = 200;
 
-pub(super) struct RecordField {
+pub(super) struct LogRecordField {
     /// The names of the enclosing objects, each followed by a dot.
     pub(super) parents: String,
     pub(super) name: String,
@@ -21,7 +21,7 @@ pub(super) struct RecordField {
     pub(super) value: String,
 }
 
-impl RecordField {
+impl LogRecordField {
     fn new(name: &str, value: String) -> Self {
         Self { parents: String::new(), name: name.to_owned(), value }
     }
@@ -35,9 +35,9 @@ impl RecordField {
     }
 }
 
-pub(super) fn read_fields(labels: &str, raw: &[u8], message: &[u8]) -> Vec<RecordField> {
+pub(super) fn read_fields(labels: &str, raw: &[u8], message: &[u8]) -> Vec<LogRecordField> {
     let mut fields = Vec::from_iter(
-        read_labels(labels).map(|label| RecordField::new(label.name, label.value.into_owned())),
+        read_labels(labels).map(|label| LogRecordField::new(label.name, label.value.into_owned())),
     );
     // A syslog header may precede the structured text.
     let mut texts = [raw, message].into_iter().filter_map(|bytes| str::from_utf8(bytes).ok());
@@ -47,7 +47,7 @@ pub(super) fn read_fields(labels: &str, raw: &[u8], message: &[u8]) -> Vec<Recor
     fields
 }
 
-fn read_json(text: &str, parents: &str, depth: usize) -> Option<Vec<RecordField>> {
+fn read_json(text: &str, parents: &str, depth: usize) -> Option<Vec<LogRecordField>> {
     if depth > DEPTH_MAX || parents.len() > PARENT_BYTES_MAX || !text.trim_start().starts_with('{') {
         return None;
     }
@@ -57,14 +57,14 @@ fn read_json(text: &str, parents: &str, depth: usize) -> Option<Vec<RecordField>
             fields.extend(nested);
         } else {
             let value = serde_json::from_str(json.get()).unwrap_or_else(|_| json.get().to_owned());
-            fields.push(RecordField { parents: parents.to_owned(), name, value });
+            fields.push(LogRecordField { parents: parents.to_owned(), name, value });
         }
     }
     (!fields.is_empty()).then_some(fields)
 }
 
 /// `None` unless all of `text` is pairs, since prose may contain `=` too.
-fn read_logfmt(text: &str) -> Option<Vec<RecordField>> {
+fn read_logfmt(text: &str) -> Option<Vec<LogRecordField>> {
     let (mut fields, mut rest) = (Vec::new(), text.trim());
     while !rest.is_empty() {
         let (name, after) = rest.split_once('=').filter(|(name, _)| !name.contains([' ', '"']))?;
@@ -75,7 +75,7 @@ fn read_logfmt(text: &str) -> Option<Vec<RecordField>> {
             let end = after.find(' ').unwrap_or(after.len());
             (after[..end].to_owned(), end)
         };
-        fields.push(RecordField::new(name, value));
+        fields.push(LogRecordField::new(name, value));
         rest = after[end..].trim_start();
     }
     Some(fields)

@@ -1,6 +1,6 @@
 //! Renders lines as list items that open to show their details.
 
-use super::fields::{RecordField, read_fields};
+use super::fields::{LogRecordField, read_fields};
 use super::form::{ALL_TIME, page_url};
 use super::highlight::Highlighter;
 use crate::filter::{BY_ARRIVAL, LineFilter, format_timestamp};
@@ -90,7 +90,7 @@ fn render_details(line: &Line, filter: &LineFilter, highlighter: &Highlighter, i
 }
 
 fn render_fields(
-    fields: &[RecordField],
+    fields: &[LogRecordField],
     filter: &LineFilter,
     highlighter: &Highlighter,
     mut budget_bytes: usize,

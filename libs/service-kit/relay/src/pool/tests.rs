@@ -7,21 +7,21 @@ use tokio::io::{AsyncReadExt, DuplexStream, duplex};
 const SECOND: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq)]
-enum NodeCondition {
+enum SimulatedNodeCondition {
     Ready,
     Unready,
     Slow,
     Silent,
     Killed,
 }
-use NodeCondition::{Killed, Ready, Silent, Slow, Unready};
+use SimulatedNodeCondition::{Killed, Ready, Silent, Slow, Unready};
 
 #[derive(Clone)]
-struct SimulatedNodes(watch::Sender<[NodeCondition; 3]>);
+struct SimulatedNodes(watch::Sender<[SimulatedNodeCondition; 3]>);
 
 impl SimulatedNodes {
     /// Waits as long as the node takes to react.
-    async fn reach(&self, node: u64) -> NodeCondition {
+    async fn reach(&self, node: u64) -> SimulatedNodeCondition {
         let node = node as usize;
         let condition = self.0.subscribe().wait_for(|all| all[node] != Silent).await.unwrap()[node];
         if condition == Slow {
@@ -65,16 +65,18 @@ fn addresses() -> [ServiceAddress; 3] {
     })
 }
 
-async fn start(conditions: [NodeCondition; 3]) -> (watch::Sender<[NodeCondition; 3]>, Arc<NodePool>) {
+async fn start(
+    conditions: [SimulatedNodeCondition; 3],
+) -> (watch::Sender<[SimulatedNodeCondition; 3]>, Arc<RelayNodePool>) {
     let nodes = watch::Sender::new(conditions);
-    let pool = Arc::new(NodePool::new(Arc::new(SimulatedNodes(nodes.clone())), 0));
+    let pool = Arc::new(RelayNodePool::new(Arc::new(SimulatedNodes(nodes.clone())), 0));
     pool.update(&addresses(), &[]);
     common::task::spawn(pool.clone().monitor());
     sleep(SECOND / 10).await;
     (nodes, pool)
 }
 
-fn open(pool: &Arc<NodePool>, node: Option<u64>) -> DuplexStream {
+fn open(pool: &Arc<RelayNodePool>, node: Option<u64>) -> DuplexStream {
     let (pool, (client, mut accepted)) = (pool.clone(), duplex(64));
     let target = RelayTarget { kind: EndpointKind::Http, node };
     common::task::spawn(async move { drop(pool.relay(target, &[], &mut accepted).await) });

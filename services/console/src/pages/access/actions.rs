@@ -26,7 +26,7 @@ const CREDENTIALS: [(&str, &str); 3] = [
 
 /// A token's rights as a request states them. Sending them back unchanged must change nothing.
 #[derive(Default)]
-pub(super) struct RightsFields {
+pub(super) struct TokenRightsFormFields {
     /// Empty for a token with scopes.
     role: String,
     keys: Vec<String>,
@@ -34,7 +34,7 @@ pub(super) struct RightsFields {
     scopes: Vec<String>,
 }
 
-impl RightsFields {
+impl TokenRightsFormFields {
     pub(super) fn new(stored: &Grant, scopes: &[String]) -> Self {
         if !scopes.is_empty() {
             return Self { scopes: scopes.to_vec(), ..Self::default() };
@@ -80,7 +80,7 @@ pub(super) fn create_token(services: &[&str]) -> ActionForm {
         .description("The secret is shown only once.")
         .command(["flotilla", "token", "create"])
         .field(name_field());
-    let action = RightsFields::new(&Grant::everything(Role::Read), &[]).add_to(action, services);
+    let action = TokenRightsFormFields::new(&Grant::everything(Role::Read), &[]).add_to(action, services);
     show_secret(action.field(lifetime_field()).field(s3_field()))
 }
 
@@ -101,7 +101,12 @@ pub(super) fn create_s3_key() -> ActionForm {
     show_secret(action).show_variables(&CREDENTIALS[1..])
 }
 
-pub(super) fn edit_token(name: &str, is_own: bool, rights: &RightsFields, services: &[&str]) -> Markup {
+pub(super) fn edit_token(
+    name: &str,
+    is_own: bool,
+    rights: &TokenRightsFormFields,
+    services: &[&str],
+) -> Markup {
     if !rights.fit_a_form() {
         let reason = "A prefix has a character that this form cannot hold. Use flotilla token edit.";
         return html! { span.action.scripted { button type="button" disabled title=(reason) { "Edit" } } };
@@ -116,7 +121,7 @@ pub(super) fn edit_token(name: &str, is_own: bool, rights: &RightsFields, servic
     html! { (rights.add_to(action, services)) }
 }
 
-pub(super) fn rotate_and_revoke(name: &str, is_own: bool, rights: &RightsFields) -> Markup {
+pub(super) fn rotate_and_revoke(name: &str, is_own: bool, rights: &TokenRightsFormFields) -> Markup {
     let advice = if rights.scopes.is_empty() {
         ""
     } else {
@@ -181,12 +186,15 @@ mod tests {
             ("write", Some("app/x")),
         ] {
             let stored = grant(role, key.map(str::to_owned).as_slice(), Vec::new());
-            let fields = RightsFields::new(&stored, &[]);
+            let fields = TokenRightsFormFields::new(&stored, &[]);
             assert!(fields.fit_a_form());
             assert_eq!(grant(&fields.role, &fields.keys, fields.services), stored);
         }
         for key in ["app/a,b", "app/a ", "app/a\nb"] {
-            assert!(!RightsFields { keys: vec![key.to_owned()], ..RightsFields::default() }.fit_a_form());
+            assert!(
+                !TokenRightsFormFields { keys: vec![key.to_owned()], ..TokenRightsFormFields::default() }
+                    .fit_a_form()
+            );
         }
     }
 }
