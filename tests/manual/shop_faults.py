@@ -16,10 +16,13 @@ from http.client import HTTPException
 from pathlib import Path
 from threading import Event, Thread
 
+from shop_logins import LOGINS
 from shoppers import HANG_S, NODES, Browser, ClientTimeline, PurchaseLedger, connect_tls, has_receipt
 
 SHOP_MACHINES = NODES[:2]
 PAUSE_MAX_S = 5
+# Each worker must resume, but may then wait long for a job: blocked clients have no order across nodes.
+SINGLE_WORKER = "one worker (not limited)"
 
 
 def run(*command: str) -> str:
@@ -79,6 +82,13 @@ def node_certificate(host: str) -> str:
     return ssl.get_server_certificate((host, 7101), timeout=HANG_S)
 
 
+def check_logins(variables_by_host: dict[str, dict[str, str]], is_accepted: bool) -> None:
+    for host, variables in variables_by_host.items():
+        for accepts in LOGINS:
+            is_expected = partial(lambda accepts, variables: accepts(variables) == is_accepted, accepts, variables)
+            wait_until(f"{accepts.__name__} at {host} to be {is_accepted}", is_expected, HANG_S)
+
+
 class ShopScenario:
     def __init__(self, hold_s: float) -> None:
         self.hold_s = hold_s
@@ -106,7 +116,9 @@ class ShopScenario:
                 self.spawn(ClientTimeline(f"{name}, direct", [host]), ClientTimeline.repeat, action, browser)
         for host in SHOP_MACHINES:
             logs = [log_path(host, "shop-jobs")]
-            self.spawn(ClientTimeline("Celery worker", [host]), ClientTimeline.follow, logs, "succeeded in")
+            self.spawn(ClientTimeline(SINGLE_WORKER, [host]), ClientTimeline.follow, logs, "succeeded in")
+        logs = [log_path(host, "shop-jobs") for host in SHOP_MACHINES]
+        self.spawn(ClientTimeline("Celery workers", []), ClientTimeline.follow, logs, "succeeded in")
         logs = [log_path(host, "shop-reviews") for host in SHOP_MACHINES]
         self.spawn(ClientTimeline("Kafka consumer", SHOP_MACHINES), ClientTimeline.follow, logs, "published review")
         self.wait_for_clients(timeout_s=120)
@@ -139,7 +151,11 @@ class ShopScenario:
         self.wait_for_clients(timeout_s=120 if down else HANG_S)
         pauses = self.pauses_s.setdefault(fault, {})
         for client in self.clients_without(down):
-            pauses[client.name] = max(pauses.get(client.name, 0), client.longest_pause_s(since))
+            pause_s, began = client.longest_pause(since)
+            pauses[client.name] = max(pauses.get(client.name, 0), pause_s)
+            if pause_s > PAUSE_MAX_S:
+                start = time.strftime("%T", time.gmtime(time.time() - time.monotonic() + began))
+                print(f"{client.name} {client.machines} paused for {pause_s:.1f} s from {start} UTC")
         print(f"--- {fault}: {time.monotonic() - since:.0f} s")
 
     def outage(self, fault: str, host: str, begin: str, end: str, down: Sequence[str] = ()) -> None:
@@ -184,12 +200,15 @@ class ShopScenario:
                 self.wait_for_clients()
 
     def rotate_secret(self) -> None:
-        with self.measure("secret", down=SHOP_MACHINES):
-            shell("rotate_secret")
-
-    def outlast_old_secret(self) -> None:
-        with self.measure("expiry"):
-            shell("eventually prints 'token.*(expired|rotated)' use_old_secret")
+        old = {
+            host: json.loads(run("flotilla", "app", "env", "shop", "--format=json", "--host", host)) for host in NODES
+        }
+        with self.measure("new secret", down=SHOP_MACHINES):
+            shell("section 'Rotate the secret'")
+        with self.measure("old secret"):
+            check_logins(old, is_accepted=True)
+            shell("section 'End the old secret'")
+            check_logins(old, is_accepted=False)
 
     def renew_certificates(self) -> None:
         with self.measure("certificates"):
@@ -231,21 +250,19 @@ def check_telemetry_and_schedule(ledger: PurchaseLedger) -> None:
 
 def main() -> None:
     is_long = sys.argv[1:] == ["--long"]
-    # The long form outlasts a registration's TTL.
+    # The long form outlasts a registration's TTL, and the time for which Kafka lists a failed broker.
     scenario = ShopScenario(hold_s=15 if is_long else 0)
     scenario.start_clients()
     idle_visitor = Browser(NODES)
     wait_until("a cart", lambda: idle_visitor.post("/cart", "product", "compass"))
     try:
-        for _ in range(3 if is_long else 1):
-            # The rotations come first, so that every failover uses the new secret and certificates.
-            scenario.rotate_secret()
-            scenario.renew_certificates()
-            scenario.silence_node()
-            scenario.kill_node()
-            scenario.silence_machine()
-            scenario.restart_nodes()
-            scenario.outlast_old_secret()
+        # The rotations come first, so that every failover uses the new secret and certificates.
+        scenario.rotate_secret()
+        scenario.renew_certificates()
+        scenario.silence_node()
+        scenario.kill_node()
+        scenario.silence_machine()
+        scenario.restart_nodes()
     finally:
         scenario.print_pauses()
     scenario.stop_clients()
@@ -253,7 +270,7 @@ def main() -> None:
     check_data(scenario.ledger)
     check_queue(scenario.ledger, scenario.outages)
     check_telemetry_and_schedule(scenario.ledger)
-    longest_s = max(max(pauses.values()) for pauses in scenario.pauses_s.values())
+    longest_s = max(row[name] for row in scenario.pauses_s.values() for name in row if name != SINGLE_WORKER)
     assert not is_long or longest_s <= PAUSE_MAX_S, f"a client paused for {longest_s:.1f} s"
 
 

@@ -18,11 +18,15 @@ NODES = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
 # A fault lasts until all clients have resumed, so one that waits for a dead connection reaches this limit.
 HANG_S = 45
 THINK_TIME_S = 0.5
+# After this time a browser tries the next address (RFC 8305). The kernel accepts connections, however busy the node is.
+CONNECT_TIMEOUT_S = 0.25
 
 
 def connect_tls(host: str, timeout_s: float) -> ssl.SSLSocket:
     context = ssl.create_default_context(cafile="/run/pebble/root.pem")
-    return context.wrap_socket(socket.create_connection((host, 443), timeout_s), server_hostname=DOMAIN)
+    connection = socket.create_connection((host, 443), CONNECT_TIMEOUT_S)
+    connection.settimeout(timeout_s)
+    return context.wrap_socket(connection, server_hostname=DOMAIN)
 
 
 class Browser:
@@ -120,8 +124,9 @@ class ClientTimeline:
     def has_resumed(self, since: float) -> bool:
         return sum(began > since for began, _ in self.operations) >= 2
 
-    def longest_pause_s(self, since: float) -> float:
-        return max(ended - began for began, ended in self.operations if ended > since)
+    def longest_pause(self, since: float) -> tuple[float, float]:
+        """Returns its length and its start."""
+        return max((ended - began, began) for began, ended in self.operations if ended > since)
 
     def repeat(self, action: Callable[[Browser], None], browser: Browser, stop: Event) -> None:
         while not stop.wait(THINK_TIME_S):
