@@ -5,6 +5,7 @@
 //! `flotilla damage list` exit with 0, and every kind writes more. Tokens are required, repair is slow, grace periods are short, and values
 //! are on disk.
 
+use crate::support::process::RunExt;
 mod backups;
 mod disasters;
 mod installation;
