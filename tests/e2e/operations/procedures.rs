@@ -5,7 +5,6 @@
 //! `flotilla damage list` exit with 0, and every kind writes more. Tokens are required, repair is slow, grace periods are short, and values
 //! are on disk.
 
-use crate::support::process::RunExt;
 mod backups;
 mod disasters;
 mod installation;
@@ -18,6 +17,7 @@ mod shortages;
 mod upgrade;
 
 use crate::support::one_node;
+use crate::support::process::RunExt;
 use common::btree::CollectBTree;
 use installation::Installation;
 use ledger::Ledger;
