@@ -1,6 +1,7 @@
 """Under shoppers, faults and rotations lose nothing that the shop has acknowledged, and every client resumes.
 
-`application` runs this on its machines, once it has followed the page. With --long, no pause may exceed 5 s.
+`application` runs this on its machines, once it has followed the page. With --long, no pause may exceed 5 s, and
+none of the shop's programs may exit.
 """
 
 import json
@@ -10,19 +11,21 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from http.client import HTTPException
 from pathlib import Path
 from threading import Event, Thread
 
+from celery import Celery
+from kombu.exceptions import OperationalError
+from redis import RedisError
 from shop_logins import LOGINS
 from shoppers import HANG_S, NODES, Browser, ClientTimeline, PurchaseLedger, connect_tls, has_receipt
 
 SHOP_MACHINES = NODES[:2]
 PAUSE_MAX_S = 5
-# Each worker must resume, but may then wait long for a job: blocked clients have no order across nodes.
-SINGLE_WORKER = "one worker (not limited)"
+PROBE_INTERVAL_S = 1
 
 
 def run(*command: str) -> str:
@@ -42,6 +45,14 @@ def shell(command: str) -> None:
 
 def log_path(host: str, unit: str) -> Path:
     return Path(f"/run/machines/{host}/root/run/{unit}.log")
+
+
+def read_logs(*units: str) -> str:
+    return "".join(log_path(host, unit).read_text() for host in SHOP_MACHINES for unit in units)
+
+
+def fetch_variables() -> dict[str, dict[str, str]]:
+    return {host: json.loads(run("flotilla", "app", "env", "shop", "--format=json", "--host", host)) for host in NODES}
 
 
 def wait_until(what: str, condition: Callable[[], object], timeout_s: float = 120) -> None:
@@ -96,7 +107,7 @@ class ShopScenario:
         self.stop = Event()
         self.threads: list[Thread] = []
         self.clients: list[ClientTimeline] = []
-        self.outages = 0
+        self.variables_by_host = fetch_variables()
         # By fault, then by client.
         self.pauses_s: dict[str, dict[str, float]] = {}
 
@@ -114,14 +125,28 @@ class ShopScenario:
             for host in SHOP_MACHINES:
                 browser = Browser([host], uses_balancer=False)
                 self.spawn(ClientTimeline(f"{name}, direct", [host]), ClientTimeline.repeat, action, browser)
+        for node in NODES:
+            Thread(target=self.send_probe_jobs, args=[node], daemon=True).start()
         for host in SHOP_MACHINES:
             logs = [log_path(host, "shop-jobs")]
-            self.spawn(ClientTimeline(SINGLE_WORKER, [host]), ClientTimeline.follow, logs, "succeeded in")
+            self.spawn(ClientTimeline("each Celery worker", [host]), ClientTimeline.follow, logs, "succeeded in")
         logs = [log_path(host, "shop-jobs") for host in SHOP_MACHINES]
-        self.spawn(ClientTimeline("Celery workers", []), ClientTimeline.follow, logs, "succeeded in")
+        self.spawn(ClientTimeline("receipts (either worker)", []), ClientTimeline.follow, logs, "receipt.* succeeded")
         logs = [log_path(host, "shop-reviews") for host in SHOP_MACHINES]
         self.spawn(ClientTimeline("Kafka consumer", SHOP_MACHINES), ClientTimeline.follow, logs, "published review")
         self.wait_for_clients(timeout_s=120)
+
+    def send_probe_jobs(self, node: str) -> None:
+        """Feeds each worker's own queue with a built-in task. Every node has a sender, so none has to fail over."""
+        celery = Celery(set_as_current=False)
+        celery.conf.broker_transport_options = {"socket_timeout": 5, "max_retries": 0}
+        while not self.stop.wait(0.2):
+            url = self.variables_by_host[node]["REDIS_URL"]
+            with suppress(OperationalError, RedisError, OSError), celery.connection_for_write(url) as connection:
+                while not self.stop.is_set() and url == self.variables_by_host[node]["REDIS_URL"]:
+                    for host in SHOP_MACHINES:
+                        celery.send_task("celery.accumulate", queue=host, connection=connection, retry=False)
+                    self.stop.wait(PROBE_INTERVAL_S)
 
     def spawn(self, client: ClientTimeline, loop: Callable[..., None], *arguments: object) -> None:
         self.clients.append(client)
@@ -166,7 +191,6 @@ class ShopScenario:
             self.recover(host, end)
 
     def recover(self, host: str, command: str) -> None:
-        self.outages += 1
         ssh(host, command)
         run("flotilla", "ready", "--nodes", f"{host}:7101", "--timeout", "2m")
 
@@ -200,11 +224,10 @@ class ShopScenario:
                 self.wait_for_clients()
 
     def rotate_secret(self) -> None:
-        old = {
-            host: json.loads(run("flotilla", "app", "env", "shop", "--format=json", "--host", host)) for host in NODES
-        }
+        old = self.variables_by_host
         with self.measure("new secret", down=SHOP_MACHINES):
             shell("section 'Rotate the secret'")
+            self.variables_by_host = fetch_variables()
         with self.measure("old secret"):
             check_logins(old, is_accepted=True)
             shell("section 'End the old secret'")
@@ -233,12 +256,13 @@ def check_data(ledger: PurchaseLedger) -> None:
     print(f"found all {len(ledger.orders)} orders and jobs, {len(ledger.photos)} uploads, {len(ledger.reviews)} events")
 
 
-def check_queue(ledger: PurchaseLedger, outages: int) -> None:
-    """The sweep must not hide a queue that loses jobs. An outage can cost each worker only the reply to one BRPOP."""
-    logs = "".join(log_path(host, "shop-jobs").read_text() for host in SHOP_MACHINES)
+def check_queue(ledger: PurchaseLedger) -> None:
+    """The sweep must not hide a queue that loses jobs. A worker's connection can lose only its last BRPOP's reply."""
+    logs = read_logs("shop-jobs")
+    reconnections = len(re.findall("Connected to redis://|dropping stale connection", logs)) - len(SHOP_MACHINES)
     swept = set(ledger.orders) - set(re.findall(r"\[(\w+)\] received", logs))
-    print(f"{len(swept)} jobs reached a worker only through the shop's sweep")
-    assert len(swept) <= outages * len(SHOP_MACHINES), swept
+    print(f"{len(swept)} jobs reached a worker only through the shop's sweep, after {reconnections} reconnections")
+    assert len(swept) <= reconnections, swept
 
 
 def check_telemetry_and_schedule(ledger: PurchaseLedger) -> None:
@@ -268,9 +292,12 @@ def main() -> None:
     scenario.stop_clients()
     wait_until("the first session", lambda: b"In your cart: compass" in idle_visitor.get("/"))
     check_data(scenario.ledger)
-    check_queue(scenario.ledger, scenario.outages)
+    check_queue(scenario.ledger)
     check_telemetry_and_schedule(scenario.ledger)
-    longest_s = max(row[name] for row in scenario.pauses_s.values() for name in row if name != SINGLE_WORKER)
+    exits = re.findall(r"systemctl: (.*)", read_logs("shop-web", "shop-jobs", "shop-reviews"))
+    print(f"{len(exits)} programs exited and were restarted", *exits, sep="\n")
+    assert not (is_long and exits), exits
+    longest_s = max(max(row.values()) for row in scenario.pauses_s.values())
     assert not is_long or longest_s <= PAUSE_MAX_S, f"a client paused for {longest_s:.1f} s"
 
 
