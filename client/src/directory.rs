@@ -160,7 +160,7 @@ impl NodeRouter {
                         let left = deadline.saturating_duration_since(Instant::now()).as_secs();
                         tracing::warn!(
                             "no node has answered yet, goes on asking for {left} s: {}",
-                            format_seed_faults(&faults)
+                            crate::error::strip_labels(&format_seed_faults(&faults))
                         );
                         has_warned = true;
                     }
@@ -416,7 +416,7 @@ impl NodeRouter {
                 Ok(cluster) if cluster.epoch >= self.cached_topology().epoch => return Some(cluster),
                 Ok(cluster) if older.as_ref().is_some_and(|older| older.epoch >= cluster.epoch) => {}
                 Ok(cluster) => older = Some(cluster),
-                Err(fault) => last = format!("{}: {}", lane.address(), fault.describe_failure()),
+                Err(fault) => last = format!("{}: {}", lane.address(), describe_fault(&fault)),
             }
             None
         };
@@ -618,12 +618,21 @@ fn format_seed_faults(faults: &SeedFaults<'_>) -> String {
     let mut addresses: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for (address, fault) in faults {
         addresses
-            .entry(fault.as_ref().map_or("no answer yet".to_owned(), AttemptFailure::describe_failure))
+            .entry(fault.as_ref().map_or("no answer yet".to_owned(), describe_fault))
             .or_default()
             .push(address);
     }
     let parts = addresses.iter().map(|(reason, addresses)| format!("{}: {reason}", addresses.join(", ")));
     parts.collect::<Vec<_>>().join("; ")
+}
+
+/// Describes a fault, with its code only if a node sent one.
+fn describe_fault(fault: &AttemptFailure) -> String {
+    if fault.has_response() && fault.cause != AttemptFailureCause::Malformed {
+        fault.describe_failure()
+    } else {
+        fault.message.clone()
+    }
 }
 
 /// A lane for each address that the configuration names.

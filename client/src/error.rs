@@ -5,6 +5,23 @@ use proto::{Code, ErrorClass, ErrorReason, FailureOutcome, Version};
 
 const NO_EFFECT: &str = "the request had no effect";
 const UNKNOWN_EFFECT: &str = "the request may or may not have taken effect";
+const MALFORMED_REPLY: &str = "answer is none";
+/// What precedes the cause of a failed attempt. Programs read these in an error's fields; people do not see them.
+const ATTEMPT_LABELS: [&str; 13] = [
+    NO_EFFECT,
+    UNKNOWN_EFFECT,
+    "not sent",
+    "bad_request",
+    "contended",
+    "internal",
+    "no_leader",
+    "not_leader",
+    "overloaded",
+    "timeout",
+    "too_stale",
+    "unavailable",
+    "wrong_group",
+];
 
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -29,7 +46,7 @@ pub enum Error {
     },
     /// The request had no effect and is safe to retry. This assumes that the network never redelivers a request after its
     /// reply; TCP does not, and a proxy must not.
-    #[error("{}: {last}", NO_EFFECT)]
+    #[error("{}: {}", NO_EFFECT, strip_labels(.last))]
     Unavailable {
         /// The number of attempts.
         attempts: u32,
@@ -37,7 +54,7 @@ pub enum Error {
         last: String,
     },
     /// The write may have taken effect, or still may. Check before retrying: a new call is a separate write.
-    #[error("{}: {last}", UNKNOWN_EFFECT)]
+    #[error("{}: {}", UNKNOWN_EFFECT, strip_labels(.last))]
     Indeterminate {
         /// The number of attempts, all under the same stamp.
         attempts: u32,
@@ -84,11 +101,12 @@ impl Error {
         ErrorReason::decode(code.class(), message)
     }
 
-    /// The message for people, without the code of a rejection.
+    /// The cause for people, without the code of a rejection or the remark that the request had no effect.
     #[doc(hidden)]
     pub fn explanation(&self) -> String {
         match self {
             Self::Rejected { message, .. } => strip_status(message),
+            Self::Unavailable { last: cause, .. } | Self::Config { reason: cause, .. } => strip_labels(cause),
             _ => self.to_string(),
         }
     }
@@ -124,15 +142,19 @@ impl Error {
 
     /// An undecodable reply leaves the request's outcome unknown.
     pub(crate) fn malformed_reply(why: impl std::fmt::Display) -> Self {
-        Self::Indeterminate { attempts: 1, last: format!("cannot read the answer: {why}") }
+        Self::Indeterminate { attempts: 1, last: format!("{MALFORMED_REPLY}: {why}") }
     }
 }
 
-/// `message` without the statuses and outcomes that clients have added on its way. A service passes on the message of its own
+/// `message` without the codes, statuses and outcomes that clients have added on its way. A service passes on the message of its own
 /// client, but only the last client knows the outcome of the whole call.
 pub(crate) fn strip_labels(message: &str) -> String {
-    let is_label = |part: &str| part == NO_EFFECT || part == UNKNOWN_EFFECT || is_status(part);
-    Vec::from_iter(message.split(": ").filter(|part| !part.is_empty() && !is_label(part))).join(": ")
+    let mut parts = Vec::from_iter(message.split(": ").filter(|part| !part.is_empty() && !is_status(part)));
+    // A code without a message is the cause.
+    let cause = parts.pop();
+    parts.retain(|part| !ATTEMPT_LABELS.contains(part));
+    parts.extend(cause);
+    parts.join(": ").replace(MALFORMED_REPLY, "cannot read the answer")
 }
 
 /// A rejection's message without the HTTP status, which is there for programs.

@@ -1,7 +1,6 @@
 //! Classifies failed attempts. Each [`AttemptFailure`] states whether the operation may have taken effect, which is assumed unless a
 //! reply rules it out.
 
-use crate::error::strip_labels;
 use crate::transport::{Response, TransportError};
 use crate::{Error, TlsMismatch};
 use proto::{Code, FailureOutcome, ProblemCode};
@@ -206,7 +205,7 @@ impl AttemptFailure {
         match self.retryable {
             true => Error::unavailable(self.describe_failure()),
             false if self.cause == AttemptFailureCause::UnknownPath => {
-                Error::rejected(Code::NotFound, format!("no node does this: {}", strip_labels(&self.message)))
+                Error::rejected(Code::NotFound, format!("no node does this: {}", self.message))
             }
             false => Error::rejected(self.code, self.message),
         }
@@ -214,11 +213,9 @@ impl AttemptFailure {
 
     /// A description for the error that ends a call.
     pub(crate) fn describe_failure(&self) -> String {
-        let cause = strip_labels(&self.message);
-        let cause = if cause.is_empty() { self.code.to_string() } else { cause };
         match self.request_id {
-            Some(id) => format!("{cause} (request {id:032x})"),
-            None => cause,
+            Some(id) => format!("{}: {} (request {id:032x})", self.code, self.message),
+            None => format!("{}: {}", self.code, self.message),
         }
     }
 }
@@ -240,9 +237,9 @@ impl From<TransportError> for AttemptFailure {
     fn from(error: TransportError) -> Self {
         let message = error.to_string();
         match error {
-            TransportError::NotSent(why) => Self::not_sent(why),
-            TransportError::Refused(why) => {
-                Self { cause: AttemptFailureCause::ConnectionRefused, ..Self::not_sent(why) }
+            TransportError::NotSent(_) => Self::not_sent(message),
+            TransportError::Refused(_) => {
+                Self { cause: AttemptFailureCause::ConnectionRefused, ..Self::not_sent(message) }
             }
             TransportError::Misfit(misfit) => {
                 Self { cause: AttemptFailureCause::Tls(misfit.into()), ..Self::not_sent(message) }
@@ -348,6 +345,10 @@ mod tests {
     fn the_cause_is_named_once() {
         let inner = AttemptFailure::from(TransportError::Refused("cannot connect".to_owned())).into_error();
         assert_eq!(inner.to_string(), "the request had no effect: cannot connect");
+        assert!(
+            matches!(&inner, Error::Unavailable { last, .. } if last.ends_with(": not sent: cannot connect"))
+        );
+        assert_eq!(Error::unavailable("no_leader: ").explanation(), "no_leader");
         let outer = AttemptFailure::from_local_rejection(proto::IntoError::into_error(inner));
         assert_eq!(
             Error::unanswered(2, outer.describe_failure(), true).to_string(),

@@ -245,7 +245,7 @@ async fn an_unrepeatable_write_is_sent_once() {
         // The simulated cluster has no answer to a transaction that the client can read.
         let sent = client.transaction().put("k", "v").commit().await;
         assert!(
-            matches!(&sent, Err(Error::Indeterminate { last, .. }) if last.starts_with("cannot read the answer"))
+            matches!(&sent, Err(Error::Indeterminate { last, .. }) if last.starts_with("answer is none"))
         );
         assert!(matches!(nodes.asked("/v1/txn")[..], [1 | 3]) && began.elapsed() < DELAY_MAX);
     }

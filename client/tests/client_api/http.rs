@@ -110,7 +110,10 @@ async fn unsupported_requests_are_tried_on_other_nodes() {
     let (code, message) = refused(&[UNKNOWN, UNKNOWN, later]).await;
     assert_eq!((code, message.as_str()), (Code::BadRequest, "status 400: finish the upgrade"));
     let (code, message) = refused(&[UNKNOWN, UNKNOWN]).await;
-    assert_eq!((code, message.as_str()), (Code::NotFound, "no node does this: nothing is served here"));
+    assert_eq!(
+        (code, message.as_str()),
+        (Code::NotFound, "no node does this: status 404: nothing is served here")
+    );
 }
 
 /// A port without a listener refuses the connection: nothing was sent, and the error names every node that
@@ -123,7 +126,7 @@ async fn a_closed_port_is_not_sent() {
     let connect = Client::builder().seeds(closed.clone()).deadline(Duration::from_millis(300)).connect();
     let error = connect.await.unwrap_err();
     let Error::Unavailable { last, .. } = error else { panic!("{error}") };
-    let wanted = format!("{}: cannot connect: Connection refused", closed.join(", "));
+    let wanted = format!("{}: not sent: cannot connect: Connection refused", closed.join(", "));
     assert!(last.starts_with(&wanted), "{last}");
 }
 

@@ -137,8 +137,8 @@ impl From<client::Error> for Failure {
             (_, client::Error::Config { field: "deadline", reason }) => {
                 Self::Usage(format!("--timeout is wrong: {reason}"))
             }
-            (Some(remedy), client::Error::Config { reason, .. }) => {
-                Self::Failed(format!("{reason}; {}", remedy.advice()))
+            (Some(remedy), error @ client::Error::Config { .. }) => {
+                Self::Failed(format!("{}; {}", error.explanation(), remedy.advice()))
             }
             (Some(remedy), error) => Self::from_error(format!("{error}; {}", remedy.advice())),
             // The message says what is wrong, which is usually not the command line.

@@ -73,8 +73,8 @@ impl NodesFlag {
     /// Connects a client with the deadline `timeout`.
     pub async fn connect_with_timeout(&self, timeout: Duration) -> Result<Client, Failure> {
         match Client::builder().config(self.client_config(timeout)?).connect().await {
-            Err(client::Error::Unavailable { last, .. }) => {
-                let unanswered = format!("no node answered: {last}; {}", no_answer_advice());
+            Err(error @ client::Error::Unavailable { .. }) => {
+                let unanswered = format!("no node answered: {}; {}", error.explanation(), no_answer_advice());
                 Err(Failure::Failed(
                     first_unready_reason(self.seed_addresses()?).await?.unwrap_or(unanswered),
                 ))

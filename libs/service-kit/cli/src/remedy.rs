@@ -50,7 +50,9 @@ impl ConnectionAdvice {
             Self::Certificate => {
                 "make a new one with flotilla init CLUSTER --renew or flotilla cert, for the host that clients connect to, and replace the old one"
             }
-            Self::Token => "--token-file or FLOTILLA_TOKEN_FILE names the file of a token that may do this",
+            Self::Token => {
+                "--token-file or FLOTILLA_TOKEN_FILE names the file of a token that may do this, and --profile another profile"
+            }
         }
     }
 }

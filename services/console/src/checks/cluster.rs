@@ -63,10 +63,10 @@ async fn get_json<T: DeserializeOwned>(host: &Host, path: &str) -> Result<T, Fai
     Ok(serde_json::from_slice(&host.client().get_from_any_node(path).await?)?)
 }
 
-/// Leaves out the number of attempts, which is always one.
+/// Leaves out that the request had no effect: a read never has one.
 fn describe_failure(error: client::Error) -> String {
     match error {
-        client::Error::Unavailable { last, .. } => last,
+        error @ client::Error::Unavailable { .. } => error.explanation(),
         other => other.to_string(),
     }
 }
