@@ -23,13 +23,12 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 /// A node's default: our own events, and libraries' warnings. openraft is off: it dumps its own types and logs every call
 /// cut off by a clean stop as an error. Its real errors reach us, and we log them.
-pub(crate) const NODE_FILTER: &str =
-    "warn,flotilla=info,kvserver=info,raftstore=info,service=info,traces=info,openraft=off";
+pub(crate) const NODE_FILTER: &str = "warn,flotilla=info,kvserver=info,raftstore=info,service=info,stored_certificates=info,traces=info,openraft=off";
 
 /// The default for `flotilla dev`: [`NODE_FILTER`] without the messages on absent peers, connection caps, listeners and
 /// leaders, which are noise when all nodes share a process.
 pub(crate) const DEV_FILTER: &str = "warn,flotilla=info,flotilla::descriptors=error,kvserver=info,raftstore=info,raftstore::host=warn,\
-    service=info,service_host::listener=warn,traces=info,\
+    service=info,service_host::listener=warn,stored_certificates=info,traces=info,\
     raftstore::transport::reachability=error,raftstore::group::leader_log::follower=off,openraft=off";
 
 /// The default for client commands: only warnings and errors.

@@ -248,6 +248,18 @@ pub(crate) async fn send_admin_request(
     }
 }
 
+/// Sends a request whose arguments are known to be valid, so that a refusal is no usage error.
+pub(crate) async fn send_validated_request(
+    args: &AdminConnectionArgs,
+    asking: &RouteCall,
+) -> Result<(), Failure> {
+    match send_to_first_reachable(args, asking).await? {
+        AdminSuccessOrRejection::Success(_) => Ok(()),
+        AdminSuccessOrRejection::Rejection { failure: Failure::Usage(why), .. } => Err(Failure::Failed(why)),
+        AdminSuccessOrRejection::Rejection { failure, .. } => Err(failure),
+    }
+}
+
 enum AdminSuccessOrRejection {
     Success(String),
     Rejection { code: Option<ProblemCode>, failure: Failure },

@@ -207,7 +207,8 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
         TokenCommand::Revoke(args) => delete_token(&admin, args).await.map_err(Failure::missing_as_failed),
         TokenCommand::Rotate { name, finish: true, .. } => {
             let call = finish_rotation_call(&name, process_token());
-            admin::request_and_confirm(&admin, call, &format!("the old secrets of {name} have ended")).await
+            admin::send_validated_request(&admin, &call).await?;
+            admin::print_response(&admin, "{}", || Ok(format!("the old secrets of {name} have ended\n")))
         }
         TokenCommand::Rotate { name, keep, finish: false, lasts, s3, logins, goal } => {
             let logins = logins.read(&admin).await?.as_ref().map(ToString::to_string).unwrap_or_default();

@@ -29,7 +29,7 @@ const LEVELS: [(&str, &[&str]); 6] = [
 ];
 
 /// Our own crates that log, then those below them. All services begin with `service`.
-const OWN_MODULES: [&str; 11] = [
+const OWN_MODULES: [&str; 12] = [
     "flotilla",
     "kvserver",
     "kvserver_http",
@@ -40,13 +40,14 @@ const OWN_MODULES: [&str; 11] = [
     "bench",
     "openraft",
     "service_host",
+    "stored_certificates",
     "traces",
 ];
 const OTHER_MODULES: [&str; 12] =
     ["sled", "hyper", "hyper_util", "reqwest", "tokio", "axum", "tower", "h2", "mio", "tonic", "want", "log"];
 
 /// The name prefixes of our crates.
-const OWN_PREFIXES: [&str; 10] = [
+const OWN_PREFIXES: [&str; 11] = [
     "flotilla",
     "kvserver",
     "raftstore",
@@ -55,6 +56,7 @@ const OWN_PREFIXES: [&str; 10] = [
     "access",
     "proto",
     "tls",
+    "stored_certificates",
     "traces",
     "bench",
 ];

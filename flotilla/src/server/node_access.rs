@@ -7,6 +7,7 @@ use raftstore::SledDisk;
 use service_cli::{Failure, credentials};
 use service_host::NodeAccessConfig;
 use std::sync::Arc;
+use stored_certificates::CertificateService;
 
 /// The node's authentication settings.
 pub(crate) fn build_access(config: &Config, audited_spaces: Arc<AuditedSpaces>) -> NodeAccessConfig {
@@ -15,7 +16,7 @@ pub(crate) fn build_access(config: &Config, audited_spaces: Arc<AuditedSpaces>) 
     NodeAccessConfig {
         authenticator: Arc::new(
             Authenticator::new(mode, own)
-                .with_services(config.services.0.keys().cloned())
+                .with_services(config.services.0.keys().cloned().chain([CertificateService::NAME.to_owned()]))
                 .with_audited_spaces(audited_spaces),
         ),
         public: config.access.public.clone().into(),

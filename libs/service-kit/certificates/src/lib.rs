@@ -41,9 +41,14 @@ use store::CertificateStore;
 /// The routes and tasks that every node runs.
 pub struct CertificateService(pub SigningKeyLoader);
 
+impl CertificateService {
+    /// Its name in routes and tokens.
+    pub const NAME: &str = "certificates";
+}
+
 impl Service for CertificateService {
     fn name(&self) -> &'static str {
-        "certificates"
+        Self::NAME
     }
 
     fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
