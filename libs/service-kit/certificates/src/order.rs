@@ -72,7 +72,8 @@ impl AcmeOrderAttempt<'_> {
                 Err(_) => {}
             }
         }
-        let key_pem = KeyPair::generate().map_err(other)?.serialize_pem();
+        // Every authority and browser takes this curve, and it signs handshakes faster than rcgen's default.
+        let key_pem = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(other)?.serialize_pem();
         let identifiers = Vec::from_iter(renewal.domains.iter().cloned().map(Identifier::Dns));
         let order = account.new_order(&NewOrder::new(&identifiers)).await?;
         self.store_order(Some(PendingAcmeOrder {

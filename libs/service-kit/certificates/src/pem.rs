@@ -169,7 +169,7 @@ mod tests {
     /// The stored chain is the same however the files were saved, and never has the key.
     #[test]
     fn files_are_read_as_people_save_them() {
-        let pair = KeyPair::generate().unwrap();
+        let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let [leaf, ca, key] = issue(&pair);
         let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, pair.serialized_der()).unwrap();
         let sec1: EcPrivateKeyRfc5915Der<'_> = pair.private_key().as_der().unwrap();
