@@ -197,4 +197,16 @@ mod tests {
             assert!(text.parse::<ServiceScope>().is_err(), "{text}");
         }
     }
+
+    proptest::proptest! {
+        /// An accepted scope round-trips, and only `*` stands for all resources.
+        #[test]
+        fn accepted_scopes_round_trip(text in "(keys|files|topics|redis|logs):(read|write|send)(:[a1é:/*\n]{0,4})?") {
+            if let Ok(scope) = text.parse::<ServiceScope>() {
+                assert!(!scope.name().contains('\n'));
+                assert_eq!(scope.covers(""), scope.name() == "*");
+                assert_eq!(scope.to_string().parse::<ServiceScope>(), Ok(scope));
+            }
+        }
+    }
 }

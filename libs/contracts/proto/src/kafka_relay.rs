@@ -64,4 +64,14 @@ mod tests {
         assert_eq!(KafkaRelayPorts::from_frame(&frame[4..]), Some(ports));
         assert_eq!(KafkaRelayPorts::from_frame(&frame[4..23]), None);
     }
+
+    proptest::proptest! {
+        /// Exactly the frames with whole entries decode, and they encode to the same bytes.
+        #[test]
+        fn whole_frames_round_trip(rest in proptest::collection::vec(0..=u8::MAX, 0..43)) {
+            let body = [MAGIC, rest.as_slice()].concat();
+            let encoded = KafkaRelayPorts::from_frame(&body).map(|ports| ports.to_frame().split_off(4));
+            assert_eq!(encoded, (rest.len() % 10 == 2).then_some(body));
+        }
+    }
 }

@@ -238,4 +238,17 @@ mod tests {
         assert_eq!(reply_to(b"GET / HTTP/1.1\r\nhost", 64).await, "");
         assert_eq!(began.elapsed(), REJECTION_TIMEOUT);
     }
+
+    proptest::proptest! {
+        /// No request adds a line to its redirect, or changes the host by its path.
+        #[test]
+        fn redirects_allow_no_injection(host in "a[a.:@/\r]?1", path in "/?[a/@.é\r\n]{0,4}") {
+            let head = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\n\r\n");
+            if let Some(response) = https_redirect_response(head.as_bytes(), "308 Moved", &|port| port.unwrap_or(443)) {
+                assert_eq!(String::from_iter(response.matches(char::is_control)), "\r\n".repeat(5));
+                assert!(response.contains(&format!("\nlocation: https://{host}{path}\r")));
+                assert!(path.starts_with('/') && !host.contains(['@', '/']));
+            }
+        }
+    }
 }

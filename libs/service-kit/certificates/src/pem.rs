@@ -211,4 +211,21 @@ mod tests {
             assert!(error.contains(cause), "{cause}: {error}");
         }
     }
+
+    proptest::proptest! {
+        /// Sections round-trip, and a key reaches neither the chain nor an error.
+        #[test]
+        fn sections_round_trip_and_leak_no_key(
+            text in "(-----BEGIN (CERTIFICATE-----|PRIVATE KEY-----s3cret)[-Aé \r\n]{0,6}(-----END X-----\n?){0,2}){1,4}",
+        ) {
+            match PemSections::split(&text) {
+                Ok(PemSections { certificates, keys }) => {
+                    assert!(!certificates.concat().contains("s3cret"));
+                    let again = PemSections::split(&[keys.concat(), certificates.concat()].concat()).unwrap();
+                    assert_eq!((again.certificates, again.keys), (certificates, keys));
+                }
+                Err(error) => assert!(!error.contains("s3cret")),
+            }
+        }
+    }
 }

@@ -249,4 +249,23 @@ mod tests {
             assert!(why.starts_with(field), "{why}");
         }
     }
+
+    proptest::proptest! {
+        /// An entry keeps its address and mode whatever entries follow, and a misspelled mode is refused.
+        #[test]
+        fn tls_modes_round_trip(
+            address in r"(a|\[::1\]):[1-9]{1,4}",
+            mode in "(Terminate|Passthrough|Redirect|Plaintext)",
+            others in "(web=|/plaintext|[a1é:=/, ]){0,8}",
+            typo in "[a-z/]{1,3}",
+        ) {
+            let entry = format!("web = {address}/{}", mode.to_lowercase());
+            let settings = listening(&format!("{entry} ,{others}"));
+            assert_eq!(settings.address("web"), Some(address.as_str()));
+            assert_eq!(settings.tls_mode("web").map(|found| format!("{found:?}")), Some(mode));
+            assert!(settings.addresses().all(|(_, found)| found == found.trim()));
+            assert_eq!(listening(&entry).validate(), Ok(()));
+            assert!(listening(&format!("{entry}{typo}")).validate().is_err());
+        }
+    }
 }

@@ -104,4 +104,20 @@ mod tests {
             assert_eq!(found, [("7", Some("id=\"7\"".to_owned())), ("a\n\"b\"", None)], "{text}");
         }
     }
+
+    proptest::proptest! {
+        /// A value round-trips through JSON and logfmt, and no text breaks out of a filter's quotes.
+        #[test]
+        fn values_round_trip_and_stay_quoted(value in r#"[aé ={}"\\\n]{0,8}"#) {
+            let quoted = serde_json::to_string(&value).unwrap();
+            for text in [format!("a={quoted} b=1"), format!(r#"{{"a":{quoted},"b":1}}"#)] {
+                let fields = read_fields("", text.as_bytes(), b"");
+                assert_eq!(Vec::from_iter(fields.iter().map(|field| field.value.as_str())), [value.as_str(), "1"]);
+            }
+            let fields = read_fields("", format!("a={quoted} b={value}").as_bytes(), value.as_bytes());
+            for term in fields.iter().filter_map(LogRecordField::search_term) {
+                assert_eq!(String::from_iter(term.matches(['"', '\\', '\n'])), "\"\"");
+            }
+        }
+    }
 }

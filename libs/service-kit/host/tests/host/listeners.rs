@@ -225,6 +225,12 @@ async fn challenges_are_answered_in_every_mode() {
                 assert_eq!(domain, "shop.test");
                 Box::pin(async move { (token == "known").then(|| "proof".to_owned()) })
             }));
+            // Only base64url reaches the responder.
+            let accepted = String::from_iter((0..=u8::MAX).map(char::from).filter(|letter| {
+                let path = format!("/.well-known/acme-challenge/a{letter}a");
+                host.look_up_acme_challenge("GET", "shop.test:80", &path).is_some()
+            }));
+            assert_eq!(accepted, "-0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ_abcdefghijklmnopqrstuvwxyz");
             let router = axum::Router::new().route("/{*path}", get("from the service"));
             Parts::new().listener(Listener::http("http", Right::Read, router))
         };
