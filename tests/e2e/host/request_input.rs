@@ -7,7 +7,7 @@ use common::btree::CollectBTree;
 use std::collections::BTreeSet;
 
 /// Routes whose body is not JSON: a value, a message, a file, a form or a format of their own.
-const OTHER_BODIES: [&str; 44] = [
+const OTHER_BODIES: [&str; 45] = [
     "PUT /v1/kv/{key}",
     "POST /v1/kv/{key}",
     "POST /v1/sequences/{key}",
@@ -43,6 +43,7 @@ const OTHER_BODIES: [&str; 44] = [
     "PUT /v1/metrics/pushgateway/metrics/{*group}",
     "POST /v1/pubsub/topics/{topic}",
     "POST /v1/registry/{service}/{instance}/checks/{check}/{status}",
+    "POST /v1/s3/buckets",
     "POST /v1/sample",
     "PUT /v1/services/chunks/blobs/{blob}/{number}",
     "POST /v1/topics/{topic}/records",

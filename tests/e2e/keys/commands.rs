@@ -116,7 +116,7 @@ async fn on_terminal(args: &[&str]) -> String {
 async fn lists_are_tables_on_a_terminal() {
     let cluster = Cluster::start(one_node()).await;
     let nodes = format!("--nodes={}", cluster.seeds().join(","));
-    cluster.cli().expect(0, "schedule create tidy --every 1h -- true").await;
+    cluster.cli().subcommand("schedule").expect(0, "create tidy --every 1h -- true").await;
     for (resource, column) in [
         ("schedule", "NEXT RUN"),
         ("web", "HOST"),
