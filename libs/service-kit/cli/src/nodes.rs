@@ -29,7 +29,7 @@ const NODES_DEFAULT: &str = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103";
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct NodesFlag {
     #[arg(long, global = true, value_name = "URL,URL", help = format!(
-        "Nodes to connect to first, as host:port or http://host:port, separated by commas [env: FLOTILLA_NODES] [default: the profile's, or {NODES_DEFAULT}]"
+        "Nodes to connect to first, as host:port or http://host:port, separated by commas; a profile replaces the default [env: FLOTILLA_NODES] [default: {NODES_DEFAULT}]"
     ))]
     nodes: Option<String>,
 }
