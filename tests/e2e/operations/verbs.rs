@@ -24,7 +24,7 @@ const RELEASED_SHOW: &[&str] = &["mapreduce", "pubsub", "stream", "work"];
 const SINGLETONS: &[&str] = &["backup schedule", "replicas", "upgrade"];
 
 /// Resources that need no cluster.
-const LOCAL: &[&str] = &["backup", "inspect", "lab", "lab exercise", "lab learn"];
+const LOCAL: &[&str] = &["backup", "inspect", "lab", "lab exercise", "lab learn", "profile"];
 
 /// Every `list` prints JSON, and every `show` and `delete` of a missing name exits with 3.
 #[tokio::test(flavor = "multi_thread")]

@@ -33,8 +33,9 @@ impl<S: Socket> RedisConnection<S> {
             let line = self.0.try_line().await?;
             match line.trim_end().split_at_checked(1)? {
                 ("*", count) if count != "-1" => left += count.parse::<usize>().expect("a count"),
-                ("$", "0") => values.push(self.0.try_line().await?.trim_end().to_owned()),
-                ("$", length) if length != "-1" => continue,
+                ("$", length) if length != "-1" => {
+                    values.push(self.0.try_line().await?.trim_end().to_owned())
+                }
                 _ => values.push(line.trim_end().to_owned()),
             }
             left -= 1;
