@@ -2,8 +2,8 @@
 
 LIBRDKAFKA=SOURCE python librdkafka_suite.py FLOTILLA [--port PORT] [--jobs COUNT] [--logs FOLDER] [TEST...]
 
-SOURCE is librdkafka 2.16.0, after `./configure && make libs && make -C tests build`; the crate rdkafka-sys bundles it. Without it,
-the run is skipped. The tests in librdkafka.left-out do not run. Those in librdkafka.failures run and must fail, so that list can
+SOURCE is librdkafka 2.16.0, after `./configure --enable-ssl && make libs && make -C tests build`; the crate rdkafka-sys bundles it.
+Without it, the run is skipped. The tests in librdkafka.left-out do not run. Those in librdkafka.failures run and must fail, so that list can
 only shrink. All others must pass, unless they skip themselves. A TEST is the start of a name. A run takes a quarter of an
 hour and about 1 GB of disk. Some tests have deadlines that a busy machine misses, 0077_compaction most of all.
 """
@@ -18,8 +18,11 @@ import sys
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from itertools import product
 from pathlib import Path
+from unittest.mock import patch
 
+from harness import security
 from kafka_cluster import Cluster, running_cluster
 
 HERE = Path(__file__).resolve().parent
@@ -36,6 +39,9 @@ ADMIN_TEST = "0081"
 # This one writes 128 MiB unless it is told to be quick.
 PERFORMANCE_TEST = "0038"
 
+# With TLS or a login, the last of these needs ACLs, and the others skip themselves.
+PLAINTEXT_TESTS = {"0052_msg_timestamps", "0075_retry", "0077_compaction", "0081_admin:DescribeTopics"}
+
 # Only ends a hung test; each has its own, shorter timeouts.
 RUN_TIMEOUT_S = 1200
 
@@ -48,6 +54,10 @@ class Run:
     scenario: str
     subtest: str
     tests: tuple[str, ...]
+
+    @property
+    def is_plaintext(self) -> bool:
+        return security.IS_PLAINTEXT_RUN or self.tests[0] in PLAINTEXT_TESTS
 
 
 def read_list(name: str) -> dict[str, str]:
@@ -111,16 +121,20 @@ def main() -> int:
         return 0
     source, failures, left_out = Path(os.environ["LIBRDKAFKA"]).resolve(), read_list("librdkafka.failures"), read_list("librdkafka.left-out")
     runs = plan_runs(source)
-    unknown = (failures.keys() | left_out.keys()) - {test for run in runs for test in run.tests}
+    unknown = (failures.keys() | left_out.keys() | PLAINTEXT_TESTS) - {test for run in runs for test in run.tests}
     assert not unknown, f"the lists name tests that are not there: {unknown}"
     runs = [run for run in runs if left_out.keys().isdisjoint(run.tests) and run.tests[0].startswith(tuple(arguments.tests))]
     arguments.logs.mkdir(parents=True, exist_ok=True)
     counts = Counter({"left out": len(left_out), "unexpected": 0})
-    for scenario, settings in SCENARIOS.items():
-        if not (selected := [run for run in runs if run.scenario == scenario]):
+    for (scenario, settings), is_plaintext in product(SCENARIOS.items(), (False, True)):
+        if not (selected := [run for run in runs if run.scenario == scenario and run.is_plaintext == is_plaintext]):
             continue
         settings = ("services.kafka.default_partitions=4", "services.kafka.group_min_session_timeout_ms=1000", *settings)
-        with running_cluster(arguments.binary, arguments.port, *settings) as cluster, ThreadPoolExecutor(arguments.jobs) as pool:
+        with (
+            patch.object(security, "IS_PLAINTEXT_RUN", is_plaintext),
+            running_cluster(arguments.binary, arguments.port, *settings) as cluster,
+            ThreadPoolExecutor(arguments.jobs) as pool,
+        ):
             for states in pool.map(lambda run: execute(run, source, cluster, arguments.logs), selected):
                 for test, state in states.items():
                     is_unexpected = (state == "FAILED") != (test in failures)

@@ -16,6 +16,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import botocore.httpsession
 import pytest
 from harness import Cluster, is_listening, security
 from left_out import expect_failures, leave_out
@@ -42,6 +43,19 @@ DAY_S = 5
 
 # Every bucket and object has this owner.
 OWNER = "flotilla"
+
+
+def pytest_configure() -> None:
+    # The suite passes verify=True, with which botocore trusts only its own bundle, whatever the environment says.
+    if security.authority():
+        botocore.httpsession.where = security.authority
+
+
+@pytest.fixture(autouse=True)
+def keep_content_length(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Over TLS, botocore sends its checksum in a trailer, and drops the Content-Length that this test has set."""
+    if request.node.name == "test_object_create_bad_contentlength_empty":
+        monkeypatch.setenv("AWS_REQUEST_CHECKSUM_CALCULATION", "when_required")
 
 
 @pytest.hookimpl(tryfirst=True)
