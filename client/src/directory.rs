@@ -308,6 +308,11 @@ impl NodeRouter {
         lock_ignoring_poison(&self.view).leader_queue(group).is_some_and(|leader| Arc::ptr_eq(leader, lane))
     }
 
+    /// The nodes' addresses, then those of the other seeds.
+    pub(crate) fn known_addresses(&self) -> Vec<String> {
+        lock_ignoring_poison(&self.view).peers.iter().map(|peer| peer.lane.address().to_owned()).collect()
+    }
+
     /// The lane to the node that embeds this client.
     pub(crate) fn local_node_queue(&self) -> Option<&Arc<NodeSendQueue>> {
         self.seeds.iter().find(|seed| seed.is_local())

@@ -26,6 +26,12 @@ impl Client {
         .await
     }
 
+    /// The addresses that [`look`](Self::look) takes: the nodes' own, then the other seeds, such as the near end of a tunnel.
+    #[doc(hidden)]
+    pub fn known_addresses(&self) -> Vec<String> {
+        self.core.directory.known_addresses()
+    }
+
     /// Sends a `GET` of `path` to any node and returns the body. Skips nodes that hang, fail or do not serve the path.
     ///
     /// # Errors

@@ -63,6 +63,7 @@ async fn through_a_tunnel() {
     cli.text("group weight g2 3").await;
     cli.text("group remove g2").await;
     cli.text("node undrain n1").await;
+    cli.expect(3, "tree delete missing --yes").await;
 }
 
 /// If no node responds, every command exits with 1 and one line that names the nodes tried and what to do.

@@ -188,10 +188,13 @@ impl RouteCall {
 
     /// Sends the call to the first node that answers at its service's root.
     async fn change(&self, client: &Client) -> Result<Result<Bytes, Failure>, client::Error> {
+        client.cluster().await?;
         let mut last = None;
-        for node in client.cluster().await?.nodes {
-            match client.look(&node.http, service_root(&self.path)).await {
-                Ok(_) => return Ok(self.send_once(client, &node.http).await),
+        for address in client.known_addresses() {
+            match client.look(&address, service_root(&self.path)).await {
+                Ok(_) => return Ok(self.send_once(client, &address).await),
+                // An address that does not answer must not hide another's reason.
+                Err(client::Error::Unavailable { .. }) if last.is_some() => {}
                 Err(error) => last = Some(error),
             }
         }
