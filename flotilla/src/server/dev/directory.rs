@@ -55,7 +55,7 @@ pub(crate) fn is_dev_directory(path: &Path) -> bool {
 
 /// The base port of a kept cluster. [`DevDirectory::create_or_reuse`] reports a record that cannot be read.
 pub(super) fn recorded_port(path: &Path) -> Option<u16> {
-    let text = common::text::read_text_file(&path.join(LAYOUT_FILE), LAYOUT_BYTES_MAX).ok()?;
+    let text = common::text::read_text_file(path.join(LAYOUT_FILE), LAYOUT_BYTES_MAX).ok()?;
     toml::from_str::<DevClusterShape>(&text).ok().map(|shape| shape.port)
 }
 
