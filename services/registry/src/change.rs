@@ -39,7 +39,7 @@ pub(crate) enum InstanceAction {
 }
 
 #[derive(PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[serde(tag = "outcome", content = "instance", rename_all = "snake_case")]
 pub(crate) enum InstanceChangeOutcome {
     /// With the instance if the change has registered it.
     Applied(Value),

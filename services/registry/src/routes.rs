@@ -116,6 +116,7 @@ pub(crate) fn routes(catalogue: &Arc<RegistryCache>, history: &SharedHealthHisto
             "changeInstance",
             "Execute a command's change",
         )
+        .with_response_doc(BodyContentDoc::OBJECT)
         .body_bytes_max(BODY_BYTES_MAX)
         .with_handler_extension(catalogue)
         .with_handler_extension(history)
