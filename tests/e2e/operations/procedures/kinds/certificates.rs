@@ -2,7 +2,6 @@
 
 use super::kind::{Items, Kind, list, text};
 use crate::operations::procedures::installation::Installation;
-use crate::support::certify_as;
 use futures_util::future::LocalBoxFuture;
 use serde_json::json;
 
@@ -23,11 +22,10 @@ impl Kind for Certificates {
 
     fn write<'a>(&'a self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items> {
         Box::pin(async move {
-            let (folder, name) =
-                (tempfile::tempdir().expect("a directory"), format!("shop{}.test", round % 3));
-            certify_as(folder.path(), &name).await;
-            let [chain, key] = ["node.pem", "node-key.pem"]
-                .map(|file| std::fs::read_to_string(folder.path().join(file)).expect("PEM"));
+            let name = format!("shop{}.test", round % 3);
+            // It is valid from 1975 to 4096, however a procedure has shifted the clocks.
+            let issued = rcgen::generate_simple_self_signed([name.clone()]).expect("a certificate");
+            let (chain, key) = (issued.cert.pem(), issued.signing_key.serialize_pem());
             to.send("POST /v1/certificates", json!({"pem": format!("{chain}{key}")}).to_string()).await;
             vec![(name, chain.into_bytes())]
         })
