@@ -1,5 +1,6 @@
 //! `flotilla etcd import`: copies an etcd at one revision, follows its changes, and opens the tree once the source is at rest.
 
+mod activity;
 mod source;
 
 use crate::messages::{
@@ -7,6 +8,7 @@ use crate::messages::{
     WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use crate::settings::MAIN_PORT;
+use activity::SourceActivity;
 use bytes::Bytes;
 use client::tree::{Tree, TreeError, TreeLoader, TreeRefusal};
 use serde_json::json;
@@ -64,7 +66,7 @@ struct ImportArgs {
     /// Delete the keys that the tree has; its revision may go back
     #[arg(long)]
     replace: bool,
-    /// Switch once no key of the source has changed for this long; required without a terminal
+    /// Switch once no client has written to the source for this long, while leases may expire; required without a terminal
     #[arg(long, value_name = "TIME", value_parser = parse_wait)]
     switch_when_idle: Option<Duration>,
 }
@@ -75,6 +77,7 @@ struct Import {
     /// The source's revision that the loader has.
     revision: i64,
     watch: Option<ResponseStream>,
+    activity: SourceActivity,
 }
 
 pub(crate) async fn run(
@@ -90,7 +93,7 @@ pub(crate) async fn run(
         .send(&client)
         .await
         .map_err(Failure::from_error)?;
-    let header = count_keys(&mut source).await?.header.unwrap_or_default();
+    let header = count_keys(&mut source, 0).await?.header.unwrap_or_default();
     if header.cluster_id == crate::endpoint::cluster_id(&client, &args.tree) {
         return Err(Failure::Failed(
             "the source is this tree, or that of a cluster with the same name".into(),
@@ -106,7 +109,8 @@ pub(crate) async fn run(
         "the tree {} serves no client until an import succeeds, or it is deleted",
         args.tree
     ));
-    let import = Import { source, loader, revision: header.revision, watch: None };
+    let import =
+        Import { source, loader, revision: header.revision, watch: None, activity: SourceActivity::new() };
     import.run(&tree, args.switch_when_idle).await.map_err(|failure| {
         Failure::Failed(format!("{failure}; while `flotilla tree list` shows the tree as loading, it serves no client: import again, or delete it"))
     })?;
@@ -128,13 +132,15 @@ impl Import {
         if idle.is_none() {
             self.follow_until_enter().await?;
         }
+        self.activity = SourceActivity::new();
         let expected = loop {
             self.follow_until_idle(idle.unwrap_or(IDLE_AFTER_ENTER)).await?;
+            let began = Instant::now();
             self.copy_leases().await?;
-            // With no change since, the lease of every key was in the list.
-            let counted = count_keys(&mut self.source).await?;
-            if counted.header.unwrap_or_default().revision == self.revision {
-                break counted.count.cast_unsigned();
+            // This deletes the keys of the leases that were not in the list any more. With no write since, all other keys have theirs.
+            self.catch_up().await?;
+            if self.activity.is_idle_since(began) {
+                break count_keys(&mut self.source, self.revision).await?.count.cast_unsigned();
             }
         };
         self.loader.flush().await?;
@@ -184,28 +190,31 @@ impl Import {
             }
         }
         print_note(&format!(
-            "switching once no key of the source has changed for {} s",
+            "switching once no client has written to the source for {} s",
             IDLE_AFTER_ENTER.as_secs()
         ));
         Ok(())
     }
 
     async fn follow_until_idle(&mut self, idle: Duration) -> Result<(), Failure> {
-        let mut idle_since = Instant::now();
         loop {
             let asked = Instant::now();
-            // A source that was down only seemed idle.
-            if self.catch_up().await? || self.source.reconnected_since(asked) {
-                idle_since = Instant::now();
-            } else if asked - idle_since >= idle {
+            self.catch_up().await?;
+            if self.source.reconnected_since(asked) {
+                // A source that was down only seemed idle.
+                self.activity.restart_idle_time();
+            } else if self.activity.idle_time_at(asked) >= idle {
                 return Ok(());
+            }
+            if let Some(report) = self.activity.take_report() {
+                print_note(&report);
             }
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Applies the changes up to the source's present; returns whether there were any.
-    async fn catch_up(&mut self) -> Result<bool, Failure> {
+    /// Applies the changes up to the source's present.
+    async fn catch_up(&mut self) -> Result<(), Failure> {
         let probe: RangeResponse = self
             .source
             .call("KV/Range", &RangeRequest { key: NUL, count_only: true, ..Default::default() })
@@ -226,11 +235,14 @@ impl Import {
                 };
                 return Err(Failure::from_error(format!("the source ended the watch: {why}")));
             }
+            for event in &response.events {
+                self.activity.record_event(event);
+            }
             let changed = Vec::from_iter(response.events.into_iter().filter_map(|event| event.kv));
             self.revision = changed.last().map_or(self.revision, |kv| kv.mod_revision);
             self.load(changed).await?;
         }
-        Ok(self.revision > before)
+        Ok(())
     }
 
     async fn next_watch_response(&mut self) -> Result<WatchResponse, Failure> {
@@ -249,6 +261,7 @@ impl Import {
             key: NUL,
             range_end: NUL,
             start_revision: self.revision + 1,
+            prev_kv: true,
             ..Default::default()
         };
         let (created, watch) = self
@@ -262,6 +275,7 @@ impl Import {
     async fn copy_leases(&mut self) -> Result<(), Failure> {
         let LeaseLeasesResponse { leases, .. } = self.source.call("Lease/LeaseLeases", &Empty {}).await?;
         for id in leases.into_iter().map(|lease| lease.id) {
+            self.activity.record_live_lease(id);
             let lease: LeaseResponse = self
                 .source
                 .call("Lease/LeaseTimeToLive", &LeaseTimeToLiveRequest { id, keys: false })
@@ -290,8 +304,12 @@ impl Import {
     }
 }
 
-async fn count_keys(source: &mut ImportSource) -> Result<RangeResponse, Failure> {
+/// Revision 0 is the present.
+async fn count_keys(source: &mut ImportSource, revision: i64) -> Result<RangeResponse, Failure> {
     source
-        .call("KV/Range", &RangeRequest { key: NUL, range_end: NUL, count_only: true, ..Default::default() })
+        .call(
+            "KV/Range",
+            &RangeRequest { key: NUL, range_end: NUL, revision, count_only: true, ..Default::default() },
+        )
         .await
 }
