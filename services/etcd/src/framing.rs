@@ -1,5 +1,6 @@
 //! Splits a stream of bytes into messages: gRPC's have a length before them, and the gateway's are JSON objects in a row.
 
+use crate::json::parse_message;
 use crate::messages::Message;
 use crate::status::{GrpcCode, Status};
 use bytes::{Buf, Bytes, BytesMut};
@@ -125,11 +126,7 @@ impl Encoding {
             Self::Protobuf => M::decode(message).map_err(|error| {
                 Status::new(GrpcCode::Internal, format_args!("grpc: error unmarshalling request: {error}"))
             }),
-            Self::Json => {
-                let json = serde_json::from_slice(&message).map_err(|error| error.to_string());
-                json.and_then(|json| M::from_json(&json, &[]))
-                    .map_err(|why| Status::new(GrpcCode::InvalidArgument, why))
-            }
+            Self::Json => parse_message(&message).map_err(|why| Status::new(GrpcCode::InvalidArgument, why)),
         }
     }
 }
