@@ -99,7 +99,11 @@ pub(crate) enum TokenCommand {
         keep: Duration,
         /// Issue no secret, and end the old ones that --keep has kept
         #[arg(long, conflicts_with_all = ["keep", "lasts", "s3", "s3_key_from", "kafka_login_from", "to"])]
+        #[arg(conflicts_with_all = ["zookeeper_login_from", "zookeeper_subject", "zookeeper_network"])]
         finish: bool,
+        /// End the ZooKeeper logins with the old secret; otherwise the new one inherits them
+        #[arg(long, conflicts_with = "finish")]
+        drop_zookeeper_logins: bool,
         /// How long the new secret is valid, 0 for ever; by default the old one's lifetime, counted from now
         #[arg(long, value_name = "TIME", value_parser = parse_duration)]
         lasts: Option<Duration>,
@@ -210,8 +214,21 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
             admin::send_validated_request(&admin, &call).await?;
             admin::print_response(&admin, "{}", || Ok(format!("the old secrets of {name} have ended\n")))
         }
-        TokenCommand::Rotate { name, keep, finish: false, lasts, s3, logins, goal } => {
-            let logins = logins.read(&admin).await?.as_ref().map(ToString::to_string).unwrap_or_default();
+        TokenCommand::Rotate {
+            name,
+            keep,
+            finish: false,
+            drop_zookeeper_logins,
+            lasts,
+            s3,
+            logins,
+            goal,
+        } => {
+            let mut logins = logins.read(&admin).await?;
+            if drop_zookeeper_logins {
+                logins.get_or_insert_default()["drop_zookeeper"] = json!(true);
+            }
+            let logins = logins.as_ref().map(ToString::to_string).unwrap_or_default();
             let asking = RouteCall::post(format!("/v1/tokens/{name}/rotate"), logins)
                 .with_param("keep", to_millis(keep));
             let asking = match lasts {

@@ -105,7 +105,7 @@ pub(crate) fn needs_scopes_level(space: &str, key: &[u8], value: &[u8]) -> bool 
     let is_token = space == SPACE
         && [TOKEN_KEY_PREFIX, INACTIVE].iter().any(|prefix| key.starts_with(prefix.as_bytes()));
     space == access::APPLICATIONS_SPACE
-        || (is_token && from_json::<StoredToken>(value).is_some_and(|it| it.has_scopes_or_edits()))
+        || (is_token && from_json::<StoredToken>(value).is_some_and(|it| it.needs_level_5()))
 }
 
 /// Makes the inactive tokens valid, except those that replace retired ones.

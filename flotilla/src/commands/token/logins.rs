@@ -12,7 +12,7 @@ use std::path::PathBuf;
 const FILE_BYTES_MAX: usize = 64 << 10;
 
 // Existing credentials that stand for a new secret. A doc comment would replace the command's own help.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub(crate) struct ChosenLoginArgs {
     /// Also accept the S3 key in this file, which sets AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in NAME=VALUE lines
     #[arg(long, value_name = "FILE")]
@@ -20,15 +20,25 @@ pub(crate) struct ChosenLoginArgs {
     /// Also accept the Kafka login in this file, which sets KAFKA_USERNAME and KAFKA_PASSWORD in NAME=VALUE lines
     #[arg(long, value_name = "FILE")]
     kafka_login_from: Option<PathBuf>,
+    /// Also accept the ZooKeeper login in this file, which sets ZOOKEEPER_USERNAME and ZOOKEEPER_PASSWORD
+    #[arg(long, value_name = "FILE")]
+    zookeeper_login_from: Option<PathBuf>,
+    /// Also accept ZooKeeper clients whose certificate has this subject, such as CN=app; repeatable
+    #[arg(long, value_name = "SUBJECT")]
+    zookeeper_subject: Vec<String>,
+    /// Also accept every ZooKeeper client in this network, such as 10.0.1.0/24, without credentials; repeatable
+    #[arg(long, value_name = "NETWORK")]
+    zookeeper_network: Vec<String>,
 }
 
 impl ChosenLoginArgs {
-    /// The logins by protocol. A file that both flags name is read once, because it may be a pipe.
+    /// The logins by protocol. A file that several flags name is read once, because it may be a pipe.
     fn read_files(&self) -> Result<Map<String, Value>, Failure> {
         let (mut logins, mut texts) = (Map::new(), HashMap::new());
         for (protocol, file, id, secret) in [
             ("s3", &self.s3_key_from, "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"),
             ("kafka", &self.kafka_login_from, "KAFKA_USERNAME", "KAFKA_PASSWORD"),
+            ("zookeeper", &self.zookeeper_login_from, "ZOOKEEPER_USERNAME", "ZOOKEEPER_PASSWORD"),
         ] {
             let Some(file) = file else { continue };
             let text = texts
@@ -45,7 +55,14 @@ impl ChosenLoginArgs {
 
     /// The logins as the API takes them; `None` if there are none.
     pub(super) async fn read(&self, admin: &AdminConnectionArgs) -> Result<Option<Value>, Failure> {
-        let logins = self.read_files()?;
+        let mut logins = self.read_files()?;
+        for (field, ids) in
+            [("zookeeper_subjects", &self.zookeeper_subject), ("zookeeper_networks", &self.zookeeper_network)]
+        {
+            if !ids.is_empty() {
+                logins.insert(field.to_owned(), json!(ids));
+            }
+        }
         if logins.is_empty() {
             return Ok(None);
         }
@@ -94,8 +111,13 @@ mod tests {
             .unwrap();
         drop(writer);
         let file = Some(PathBuf::from(format!("/dev/fd/{}", reader.as_raw_fd())));
-        let logins =
-            ChosenLoginArgs { s3_key_from: file.clone(), kafka_login_from: file }.read_files().unwrap();
+        let logins = ChosenLoginArgs {
+            s3_key_from: file.clone(),
+            kafka_login_from: file,
+            ..ChosenLoginArgs::default()
+        }
+        .read_files()
+        .unwrap();
         assert_eq!(
             Value::Object(logins),
             json!({"s3": {"id": "a", "secret": "b"}, "kafka": {"id": "c", "secret": "d"}})

@@ -157,7 +157,7 @@ const LIMIT: ParameterDoc =
 
 /// Each login as `PROTOCOL:ID`, once.
 fn login_labels<'a>(logins: impl Iterator<Item = &'a SealedLogin>) -> Vec<String> {
-    let labels = logins.map(|login| format!("{}:{}", login.protocol.service(), login.id));
+    let labels = logins.map(|login| login.protocol.label(&login.id));
     labels.collect_set().into_iter().collect()
 }
 
@@ -232,8 +232,10 @@ async fn rotate_token(mut context: RequestContext<'_>) -> Result<Response, Probl
     let (keeps, lasts) = (time("keep")?.unwrap_or_default(), time("lasts")?);
     context.add_audit_detail(&format_lifetime_flag(lasts));
     let signing_key = requested_signing_key(&context, &store, deadline).await?;
+    let inherits = !logins.drop_zookeeper;
     let chosen = logins.seal(&context, &store, deadline).await?;
-    let made = store.rotate(name, keeps, lasts, &chosen, deadline).await.map_err(map_token_not_found)?;
+    let made =
+        store.rotate(name, keeps, lasts, &chosen, inherits, deadline).await.map_err(map_token_not_found)?;
     Ok(new_token_response(&context, made, signing_key).await)
 }
 

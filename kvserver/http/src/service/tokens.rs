@@ -104,7 +104,7 @@ pub struct TokenListJson {
     /// By the tokens' names. Earlier releases omit it.
     #[serde(default)]
     pub reach: BTreeMap<String, TokenReachJson>,
-    /// The valid chosen logins as `s3:ID` or `kafka:USER`, by the names of the tokens that have some.
+    /// The valid chosen logins as `KIND:ID`, such as `kafka:shop`, by the names of the tokens that have some.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub logins: BTreeMap<String, Vec<String>>,
 }

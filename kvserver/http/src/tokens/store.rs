@@ -232,11 +232,14 @@ impl TokenStore {
         keeps: Duration,
         lasts: Option<Duration>,
         chosen: &[SealedLogin],
+        inherits_logins: bool,
         deadline: Instant,
     ) -> Result<IssuedToken, Error> {
         loop {
             let (mut stored, unchanged) = self.read_token_record(name, deadline).await?;
             let (token, now_ms) = (fresh_token(name), self.majority_wall_clock_ms());
+            let inherited = if inherits_logins { stored.inherited_logins(chosen) } else { Vec::new() };
+            let chosen = &[chosen, &inherited[..]].concat();
             let is_ending = |old: &&SealedLogin| chosen.iter().all(|new| new.protocol != old.protocol);
             let ending_logins = stored.chosen_logins(now_ms).filter(is_ending).cloned().collect();
             let record = &mut stored.record;

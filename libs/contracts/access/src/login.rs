@@ -9,12 +9,14 @@ use crate::scram::derive_verifiers;
 use crate::token::{PREFIX, Token};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use common::hex;
-use proto::{Code, Error};
+use ipnet::IpNet;
+use proto::{Code, Error, FormatLevel};
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 
 const ID_BYTES: RangeInclusive<usize> = 1..=128;
 const SECRET_BYTES: RangeInclusive<usize> = 8..=256;
+const SUBJECT_BYTES_MAX: usize = 512;
 
 /// Where a chosen login is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +27,14 @@ pub enum LoginProtocol {
     S3,
     /// A user name and a password, for SASL.
     Kafka,
+    /// A user name and a password, for ZooKeeper's scheme `digest` and for SASL DIGEST-MD5.
+    ZooKeeper,
+    /// The subject of a client certificate at ZooKeeper's port, without a secret.
+    #[serde(rename = "zookeeper-subject")]
+    ZooKeeperSubject,
+    /// The network of clients that can send no credentials to ZooKeeper's port, without a secret.
+    #[serde(rename = "zookeeper-network")]
+    ZooKeeperNetwork,
 }
 
 /// The stored form of a chosen login.
@@ -44,7 +54,28 @@ impl LoginProtocol {
         match self {
             Self::S3 => "s3",
             Self::Kafka => "kafka",
+            Self::ZooKeeper | Self::ZooKeeperSubject | Self::ZooKeeperNetwork => "zookeeper",
         }
+    }
+
+    /// A login as tokens list it: `KIND:ID`.
+    #[doc(hidden)]
+    pub fn label(self, id: &str) -> String {
+        match self {
+            Self::ZooKeeperSubject => format!("zookeeper-subject:{id}"),
+            Self::ZooKeeperNetwork => format!("zookeeper-network:{id}"),
+            _ => format!("{}:{id}", self.service()),
+        }
+    }
+
+    /// The level from which a cluster stores such a login.
+    #[doc(hidden)]
+    pub fn format_level(self) -> FormatLevel {
+        if self.is_for_zookeeper() { FormatLevel::ZOOKEEPER_LOGINS } else { FormatLevel::CLUSTER_SETTINGS }
+    }
+
+    pub(crate) fn is_for_zookeeper(self) -> bool {
+        matches!(self, Self::ZooKeeper | Self::ZooKeeperSubject | Self::ZooKeeperNetwork)
     }
 
     /// Checks that a login can be used in this protocol.
@@ -54,13 +85,31 @@ impl LoginProtocol {
     pub fn check_login(self, id: &str, secret: &str) -> Result<(), Error> {
         // These characters delimit the id in a signed request.
         let fits_signature = |byte: u8| byte.is_ascii_graphic() && !b"/:,=".contains(&byte);
-        let why = if !ID_BYTES.contains(&id.len()) || id.contains(char::is_control) {
+        let why = if self == Self::ZooKeeperSubject {
+            if id.contains('=') && id.len() <= SUBJECT_BYTES_MAX && !id.contains(char::is_control) {
+                return Ok(());
+            }
+            "a subject is a distinguished name of up to 512 bytes, such as CN=app,O=Shop"
+        } else if self == Self::ZooKeeperNetwork {
+            // Lookups and the check for duplicates compare the text.
+            if id.parse::<IpNet>().is_ok_and(|network| network.trunc().to_string() == id) {
+                return Ok(());
+            }
+            "a network is its first address in the shortest form and a prefix length, such as 10.0.1.0/24 or fd00::5/128"
+        } else if !ID_BYTES.contains(&id.len()) || id.contains(char::is_control) {
             "an access key id or user name has 1 to 128 bytes and no control characters"
         } else if id.starts_with(PREFIX) {
             "a chosen access key id or user name must not begin with fl_, which is reserved for tokens"
         } else if self == Self::S3 && !id.bytes().all(fits_signature) {
             "an access key id is ASCII without spaces, slashes, colons, commas and equals signs"
-        } else if !SECRET_BYTES.contains(&secret.len()) || secret.contains(char::is_control) {
+        } else if self == Self::ZooKeeper
+            && (id.contains(':') || !(1..=*SECRET_BYTES.end()).contains(&secret.len()))
+        {
+            // ACLs hold the password's digest, so a program cannot change a short one.
+            "a ZooKeeper user name has no colon, and its password has 1 to 256 bytes"
+        } else if self != Self::ZooKeeper
+            && (!SECRET_BYTES.contains(&secret.len()) || secret.contains(char::is_control))
+        {
             "a secret access key or password has 8 to 256 bytes and no control characters"
         } else if secret.parse::<Token>().is_ok() {
             "a chosen secret must not be a token"
@@ -78,8 +127,8 @@ impl SealedLogin {
     /// [`Code::Internal`] if the cipher fails.
     pub fn seal(key: &SigningKey, protocol: LoginProtocol, id: &str, secret: &str) -> Result<Self, Error> {
         let mut bytes = match protocol {
-            LoginProtocol::S3 => secret.as_bytes().to_vec(),
             LoginProtocol::Kafka => derive_verifiers(id, secret),
+            _ => secret.as_bytes().to_vec(),
         };
         let nonce = cipher(key).seal_in_place_append_tag(associated_data(protocol, id), &mut bytes);
         let nonce = nonce.map_err(|_| Error::new(Code::Internal, "cannot encrypt the chosen secret"))?;
@@ -105,7 +154,7 @@ fn cipher(key: &SigningKey) -> RandomizedNonceKey {
 }
 
 fn associated_data(protocol: LoginProtocol, id: &str) -> Aad<String> {
-    Aad::from(format!("{}:{id}", protocol.service()))
+    Aad::from(protocol.label(id))
 }
 
 #[cfg(test)]
@@ -134,5 +183,15 @@ mod tests {
             assert!(LoginProtocol::Kafka.check_login("app", secret).is_err(), "{secret}");
         }
         assert!(LoginProtocol::Kafka.check_login("CN=a,O=b", "pass wörd").is_ok());
+        for (protocol, good, bad) in [
+            (LoginProtocol::ZooKeeper, "app", "a:b"),
+            (LoginProtocol::ZooKeeperSubject, "CN=app", "app"),
+            (LoginProtocol::ZooKeeperNetwork, "10.0.1.0/24", "10.0.1.5/24"),
+        ] {
+            assert!(
+                protocol.check_login(good, "x").is_ok() && protocol.check_login(bad, "x").is_err(),
+                "{bad}"
+            );
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! A token's record together with the logins of its secrets.
 //!
 //! Both are one JSON value, so they are written, revoked, backed up and restored together. Without logins, scopes and edits it is a plain
-//! [`TokenRecord`]. Logins belong to format level 4, and the other two to level 5: an earlier build refuses a record that has them.
+//! [`TokenRecord`]. Logins belong to format level 4, ZooKeeper's and the other two to level 5: an earlier build refuses a record that has them.
 
 use crate::grant::Grant;
 use crate::login::SealedLogin;
@@ -68,10 +68,11 @@ impl StoredToken {
         (self.record.created_ms, self.edits.unwrap_or(0))
     }
 
-    /// Whether it needs [`FormatLevel::TOKEN_SCOPES`].
+    /// Whether it needs [`FormatLevel::TOKEN_SCOPES`] or [`FormatLevel::ZOOKEEPER_LOGINS`].
     #[doc(hidden)]
-    pub fn has_scopes_or_edits(&self) -> bool {
-        !self.scopes.is_empty() || self.edits.is_some()
+    pub fn needs_level_5(&self) -> bool {
+        let mut chosen = self.logins.iter().flat_map(|logins| &logins.chosen);
+        !self.scopes.is_empty() || self.edits.is_some() || chosen.any(|it| it.protocol.is_for_zookeeper())
     }
 
     /// What the token allows.
@@ -101,6 +102,17 @@ impl StoredToken {
     pub fn chosen_logins(&self, now_ms: u64) -> impl Iterator<Item = &SealedLogin> {
         let valid = self.record.secrets.iter().filter(move |secret| secret.is_good(now_ms));
         valid.filter_map(|secret| self.logins_of(secret)).flat_map(|logins| &logins.chosen)
+    }
+
+    /// The logins that a rotation passes on to the next secret, unless `chosen` replaces them: ZooKeeper's, because ACLs name them.
+    #[doc(hidden)]
+    pub fn inherited_logins(&self, chosen: &[SealedLogin]) -> Vec<SealedLogin> {
+        let latest = self.record.secrets.last().and_then(|secret| self.logins_of(secret));
+        let mut logins = latest.map(|logins| logins.chosen.clone()).unwrap_or_default();
+        logins.retain(|old| {
+            old.protocol.is_for_zookeeper() && chosen.iter().all(|new| new.protocol != old.protocol)
+        });
+        logins
     }
 
     pub(crate) fn logins_of(&self, secret: &StoredSecret) -> Option<&SecretLogins> {
@@ -172,6 +184,12 @@ mod tests {
         let record = format!(r#""grant":{{"role":"read"}},"secrets":[{{{sha256}}}],"created_ms":7"#);
         let chosen = r#"{"protocol":"kafka","id":"a","sealed":"02"}"#;
         let full = format!(r#"{{{record},"logins":[{{{sha256},"scram":"01","chosen":[{chosen}]}}]}}"#);
+        for kind in ["zookeeper", "zookeeper-subject", "zookeeper-network"] {
+            let golden = full.replace("kafka", kind);
+            let stored: StoredToken = serde_json::from_str(&golden).unwrap();
+            assert_eq!(serde_json::to_string(&stored).unwrap(), golden);
+            assert!(stored.needs_level_5() && stored.inherited_logins(&[]).len() == 1);
+        }
         for golden in [format!("{{{record}}}"), full] {
             let stored: StoredToken = serde_json::from_str(&golden).unwrap();
             assert_eq!(serde_json::to_string(&stored).unwrap(), golden);

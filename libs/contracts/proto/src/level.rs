@@ -105,6 +105,9 @@ impl FormatLevel {
     /// `silence_ms` in the load balancer's configuration, with which a balancer of level 4 would start without routes.
     pub const UPSTREAM_SILENCE: Self = Self(5);
 
+    /// Tokens with logins for ZooKeeper, and writes to znodes that carry identities other than digests.
+    pub const ZOOKEEPER_LOGINS: Self = Self(5);
+
     /// The highest that this build reads.
     pub const LATEST: Self = Self::FILE_IDS;
 }

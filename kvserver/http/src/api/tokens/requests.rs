@@ -135,7 +135,7 @@ fn parse_scopes(scopes: &[String]) -> Result<Vec<ServiceScope>, String> {
     scopes.iter().map(|scope| scope.parse()).collect()
 }
 
-/// Existing credentials that stand for a token's new secret, and end with it.
+/// Existing credentials that stand for a token's new secret. Only ZooKeeper's outlast a rotation.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ChosenLogins {
@@ -143,6 +143,17 @@ pub(super) struct ChosenLogins {
     s3: Option<ChosenLogin>,
     /// A user name and its password, for SASL PLAIN and SCRAM.
     kafka: Option<ChosenLogin>,
+    /// A user name and its password, for ZooKeeper's `digest` and SASL DIGEST-MD5.
+    zookeeper: Option<ChosenLogin>,
+    /// Subjects of client certificates at ZooKeeper's port, such as `CN=app`.
+    #[serde(default)]
+    zookeeper_subjects: Vec<String>,
+    /// Networks whose ZooKeeper clients need no credentials, such as `10.0.1.0/24`.
+    #[serde(default)]
+    zookeeper_networks: Vec<String>,
+    /// In a rotation: the earlier ZooKeeper logins end with the old secret.
+    #[serde(default)]
+    pub(super) drop_zookeeper: bool,
 }
 
 /// An id and its secret.
@@ -151,7 +162,7 @@ pub(super) struct ChosenLogins {
 struct ChosenLogin {
     /// 1 to 128 bytes. No other token may have it in the same protocol.
     id: String,
-    /// 8 to 256 bytes.
+    /// 8 to 256 bytes; for ZooKeeper, 1 to 256.
     secret: String,
 }
 
@@ -177,14 +188,24 @@ impl ChosenLogins {
         deadline: Instant,
     ) -> Result<Vec<SealedLogin>, Problem> {
         let mut sealed = Vec::new();
-        for (protocol, login, flag) in [
+        let mut logins = vec![
             (LoginProtocol::S3, self.s3, " --s3-key-from"),
             (LoginProtocol::Kafka, self.kafka, " --kafka-login-from"),
+            (LoginProtocol::ZooKeeper, self.zookeeper, " --zookeeper-login-from"),
+        ];
+        for (protocol, ids, flag) in [
+            (LoginProtocol::ZooKeeperSubject, self.zookeeper_subjects, " --zookeeper-subject"),
+            (LoginProtocol::ZooKeeperNetwork, self.zookeeper_networks, " --zookeeper-network"),
         ] {
+            logins.extend(
+                ids.into_iter().map(|id| (protocol, Some(ChosenLogin { id, secret: String::new() }), flag)),
+            );
+        }
+        for (protocol, login, flag) in logins {
             let Some(ChosenLogin { id, secret }) = login else { continue };
             context.add_audit_detail(flag);
             protocol.check_login(&id, &secret)?;
-            if !store.can_store_logins() {
+            if store.service.level() < protocol.format_level() {
                 return Err(Problem::bad_request(
                     "chosen logins need a finished upgrade, see `flotilla upgrade`",
                 ));

@@ -10,7 +10,9 @@ use crate::s3_key::token_name_of;
 use crate::scram::{ScramHash, scram_salt};
 use crate::token::Token;
 use common::hex;
+use ipnet::IpNet;
 use proto::{Code, Error};
+use std::net::IpAddr;
 use std::sync::PoisonError;
 use subtle::ConstantTimeEq;
 
@@ -67,6 +69,44 @@ impl Authenticator {
         self.identify_by_verifier(hash, user, &hash.derive_verifier(&scram_salt(user), password))
     }
 
+    /// The caller with the ZooKeeper login of `user` whose password `proves` accepts, and that password.
+    ///
+    /// # Errors
+    /// [`Code::Unavailable`] if this node has not loaded the tokens yet, as for the next two methods.
+    #[doc(hidden)]
+    pub fn identify_zookeeper_user(
+        &self,
+        user: &str,
+        proves: &dyn Fn(&[u8]) -> bool,
+    ) -> Result<Option<(Caller, Vec<u8>)>, Error> {
+        if self.mode == TokenMode::Off {
+            return Ok(None);
+        }
+        let mut candidates = self.chosen_candidates(LoginProtocol::ZooKeeper, user)?.into_iter();
+        Ok(candidates.find_map(|(caller, password)| Some((caller, password.filter(|it| proves(it))?))))
+    }
+
+    /// The caller who has chosen the subject of a verified certificate.
+    #[doc(hidden)]
+    pub fn identify_zookeeper_subject(&self, subject: &str) -> Result<Option<Caller>, Error> {
+        self.find_login_owner(LoginProtocol::ZooKeeperSubject, subject)
+    }
+
+    /// The caller who has chosen the narrowest network around `address`.
+    #[doc(hidden)]
+    pub fn identify_zookeeper_address(&self, address: IpAddr) -> Result<Option<Caller>, Error> {
+        let mut networks = std::iter::successors(Some(IpNet::from(address)), IpNet::supernet);
+        networks
+            .find_map(|it| {
+                self.find_login_owner(LoginProtocol::ZooKeeperNetwork, &it.to_string()).transpose()
+            })
+            .transpose()
+    }
+
+    fn find_login_owner(&self, protocol: LoginProtocol, id: &str) -> Result<Option<Caller>, Error> {
+        Ok(self.chosen_candidates(protocol, id)?.into_iter().next().map(|(caller, _)| caller))
+    }
+
     fn identify_by_verifier(&self, hash: ScramHash, user: &str, presented: &[u8]) -> Result<Caller, Error> {
         let chosen = self.chosen_candidates(LoginProtocol::Kafka, user)?;
         let proves =
@@ -101,6 +141,7 @@ impl Authenticator {
                 key.as_ref()?.derive_s3_key(own_name?, &secret.holder.digest).secret_access_key.into_bytes(),
             ),
             LoginProtocol::Kafka => hex::decode(&secret.logins.as_ref()?.scram),
+            _ => None,
         };
         let chosen = |secret: &TokenHolderWithExpiry| {
             secret.chosen_logins().find(|login| login.is_for(protocol, id))?.open(key.as_ref()?)
