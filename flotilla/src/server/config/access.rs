@@ -17,6 +17,9 @@ proto::settings! {
         /// Services whose ports admit callers without a token. `dns`, `balancer`, `web` and `members` cannot ask for a
         /// token, so their ports stay closed where tokens are required unless they are listed.
         pub(crate) public: List = List::new(),
+        /// Services that take tokens and may still have a /plaintext port beyond loopback, for clients without TLS. Their
+        /// credentials and data cross the network unencrypted.
+        pub(crate) plaintext: List = List::new(),
     }
 }
 
@@ -32,10 +35,14 @@ impl AccessConfig {
                     .into(),
             );
         }
-        let unknown = self.public.iter().find(|name| !services.clone().any(|known| known == *name));
+        let unknown = [("public", &self.public), ("plaintext", &self.plaintext)].into_iter().find_map(
+            |(field, names)| {
+                Some((field, names.iter().find(|name| !services.clone().any(|known| known == *name))?))
+            },
+        );
         match unknown {
-            Some(name) => Err(format!(
-                "public must name services, and there is no {name}: known are {}",
+            Some((field, name)) => Err(format!(
+                "{field} must name services, and there is no {name}: known are {}",
                 services.by_ref().cloned().collect::<Vec<_>>().join(", ")
             )),
             None => Ok(()),

@@ -166,13 +166,13 @@ impl Config {
             for address in settings.doors.iter().flat_map(|ports| ports.plaintext_addresses()) {
                 let is_local = split_host_port(address).is_ok_and(|(host, _)| is_loopback(host));
                 ensure_field(
-                    self.insecure || is_local || !takes_tokens,
+                    self.insecure || is_local || !takes_tokens || self.access.plaintext.contains(name),
                     &format!("services.{name}.listen"),
                     || {
                         format!(
                             "has {address}/plaintext, where tokens would cross the network unencrypted: listen on \
-                         127.0.0.1, list {name} in access.public if it needs no tokens, or say insecure = true \
-                         (--insecure) if the network is trusted"
+                         127.0.0.1, list {name} in access.public if it needs no tokens, or in access.plaintext \
+                         if the network is trusted"
                         )
                     },
                 )?;

@@ -83,7 +83,7 @@ mod tests {
         }
     }
 
-    /// On a secure node, a port that takes tokens may be plaintext only on loopback.
+    /// On a secure node, a port that takes tokens may be plaintext only on loopback, or if `access.plaintext` allows it.
     #[test]
     fn tokens_stay_encrypted() {
         let mut config = Config::default();
@@ -107,6 +107,9 @@ mod tests {
                 is_refused,
                 "{result:?}"
             );
+            config.access.plaintext = ["sample".to_owned()].into_iter().collect();
+            assert!(!config.validate().is_err_and(|error| error.to_string().contains("unencrypted")));
+            config.access.plaintext = Config::default().access.plaintext;
         }
     }
 
