@@ -16,6 +16,7 @@
 mod changes;
 mod error;
 mod handle;
+mod leases;
 mod loader;
 mod lookup;
 mod pages;
@@ -24,6 +25,8 @@ mod range;
 pub use changes::{ChangeBatch, ChangeDetail, TreeWatch};
 pub use error::TreeError;
 pub use handle::Tree;
+#[doc(hidden)]
+pub use leases::LeasedKeyScan;
 pub use loader::TreeLoader;
 #[doc(hidden)]
 pub use pages::{ChangeCursor, ChangePage};

@@ -175,20 +175,14 @@ impl Tree {
 
     /// The keys of a lease. A long list is not that of one moment.
     pub async fn lease_keys(&self, lease: i64) -> Result<Vec<Bytes>, TreeError> {
-        self.first_lease_keys(lease, usize::MAX).await
+        self.lease_keys_from(lease, &[], usize::MAX).await
     }
 
     /// The keys of a lease, unless they may be too many to hold.
     #[doc(hidden)]
     pub async fn few_lease_keys(&self, lease: i64) -> Result<Option<Vec<Bytes>>, TreeError> {
-        let keys = self.first_lease_keys(lease, FEW_KEYS_MAX + 1).await?;
+        let keys = self.lease_keys_from(lease, &[], FEW_KEYS_MAX + 1).await?;
         Ok((keys.len() <= FEW_KEYS_MAX).then_some(keys))
-    }
-
-    async fn first_lease_keys(&self, lease: i64, limit: usize) -> Result<Vec<Bytes>, TreeError> {
-        let prefix = self.root().attachment_key(lease, &[]);
-        let records = self.client.scan(Range::prefix(&prefix)).collect(limit).await?;
-        Ok(records.iter().map(|record| record.key.slice(prefix.len()..)).collect())
     }
 
     /// The numbers of its [write blocks](TreeCommand::SetWriteBlock).
