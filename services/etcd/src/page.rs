@@ -53,6 +53,8 @@ async fn render_page(host: Host) -> Result<Markup, Failure> {
         html! {
             div.toolbar {
                 a.button href={ "/trees/tree/" (MAIN_PORT.tree) } { "Browse keys" }
+                a.button href={ "/trees/tree/" (MAIN_PORT.tree) "/leases" } { "Leases" }
+                a.button href={ "/trees/tree/" (MAIN_PORT.tree) "/locks" } { "Locks and elections" }
                 a.button href="/connect#endpoints" { "Connect a client" }
             }
             (survey.render_failures())

@@ -1,43 +1,61 @@
-//! The console's pages: the trees, a tree's keys at any revision, and a key's versions.
+//! The console's pages: the trees, a tree's keys at any revision, a key's versions, and leases and locks.
 
+mod folders;
+mod leases;
+mod links;
+mod locks;
 mod summary;
 
-use crate::json::{TreeSummary, format_lease};
+use crate::json::TreeSummary;
 use crate::listing::{ListPosition, list_keys};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use client::tree::{Tree, TreeEntry, TreeError, TreeRefusal};
+use links::{PREVIEW_BYTES, history_url, key_link, lease_link, render_heading, render_preview, view_url};
 use maud::html;
-use service_cli::escape::escape_line;
+use service_cli::escape::{escape_line, escape_multiline};
 use service_cli::terminal::format_bytes;
 use service_host::html::{Tone, badge, breadcrumbs, render_table, url_encode};
-use service_host::{Caller, ConsolePageRequest, Failure, Host, Markup, PageNotFound};
+use service_host::{ConsolePageRequest, Failure, Host, Markup, PageNotFound};
 use summary::{TREE_PATH, render_summary, render_trees, tree_url};
 
 const KEYS_PER_PAGE: usize = 100;
 const VERSIONS_PER_PAGE: usize = 20;
 
-/// How much of a value is shown.
-const PREVIEW_BYTES: usize = 300;
+/// How much of a value a key's page shows.
+const SHOWN_BYTES_MAX: usize = 64 << 10;
 
 pub(crate) async fn render(host: Host, request: ConsolePageRequest) -> Result<Markup, Failure> {
     if request.path.is_empty() {
         return Ok(render_trees(TreeSummary::list(host.client()).await?, &request));
     }
-    let name =
+    let path =
         request.path.strip_prefix(TREE_PATH).ok_or_else(|| PageNotFound::new("there is no such page"))?;
+    let (name, view) = path.split_once('/').unwrap_or((path, ""));
     let tree = host.client().tree(name).map_err(|error| PageNotFound::new(error.to_string()))?;
     let parameter = |name| request.query.get(name).map(String::as_str).filter(|text| !text.is_empty());
     let malformed = |name| PageNotFound::new(format!("the {name} is malformed"));
     let revision = parameter("revision").map(str::parse).transpose().map_err(|_| malformed("revision"))?;
-    let page = match parameter("key") {
-        Some(key) => {
-            render_history(&tree, &URL_SAFE_NO_PAD.decode(key).map_err(|_| malformed("key"))?, revision).await
-        }
-        None => {
+    let decode =
+        |name| URL_SAFE_NO_PAD.decode(parameter(name).unwrap_or_default()).map_err(|_| malformed("key"));
+    let (key, first) = (decode("key")?, decode("from")?);
+    let lease =
+        locks::parse_lease(parameter("lease").unwrap_or("0").trim()).ok_or_else(|| malformed("lease"))?;
+    let state = tree.state().await.and_then(|state| Ok(state.check_serving().map(|()| state)?));
+    let page = match (state, view) {
+        (Err(error), _) => Err(error),
+        (Ok(state), "") if key.is_empty() => {
             let from = ListPosition::new(revision, parameter("cursor")).ok_or_else(|| malformed("cursor"))?;
-            render_keys(&tree, parameter("prefix").unwrap_or_default(), from, &request.caller).await
+            let summary = render_summary(&TreeSummary::new(name, state), &request.caller);
+            render_keys(&tree, parameter("prefix").unwrap_or_default(), from, summary).await
         }
+        (_, "") => render_history(&tree, &key, revision).await,
+        (_, "folders") => folders::render_folder(&tree, &key, &first).await,
+        (_, "leases") => leases::render_leases(&tree, lease).await,
+        (_, "lease") => leases::render_lease(&tree, lease, &first).await,
+        (_, "locks") => locks::render_locks(&tree, &first).await,
+        (_, "lock") => locks::render_lock(&tree, &key, (revision.unwrap_or(0), &first)).await,
+        _ => return Err(PageNotFound::new("there is no such page").into()),
     };
     match page {
         Err(TreeError::Refused(TreeRefusal::NoTree)) => {
@@ -55,24 +73,26 @@ async fn render_keys(
     tree: &Tree,
     prefix: &str,
     from: ListPosition,
-    caller: &Caller,
+    summary: Markup,
 ) -> Result<Markup, TreeError> {
     let (path, chosen) = (tree_url(tree.name()), from.revision);
     let page = list_keys(tree, prefix.as_bytes(), from, KEYS_PER_PAGE, true).await?;
-    let summary = TreeSummary::new(tree.name(), tree.state().await?);
     Ok(html! {
         (breadcrumbs(&[("Trees", "/trees")], tree.name()))
-        (render_summary(&summary, caller))
+        (summary)
         form.toolbar method="get" action=(path) {
             input type="search" name="prefix" value=(prefix) placeholder="Prefix" aria-label="Prefix";
             input type="number" name="revision" min="1" value=[chosen] placeholder="Revision" aria-label="Revision";
             button { "Show" }
+            a.button href={ (path) "/folders" } { "Folders" }
+            a.button href={ (path) "/leases" } { "Leases" }
+            a.button href={ (path) "/locks" } { "Locks and elections" }
         }
         (render_table("Keys", &["key", "value", "size", "revision", "version", "lease"], html! {
             @for entry in &page.entries {
                 tr {
-                    td { a href=(history_url(tree, &entry.key)) { (escape_line(&entry.key)) } }
-                    (render_version(entry))
+                    td { (key_link(tree, &entry.key)) }
+                    (render_version(tree, entry))
                 }
             }
         }))
@@ -87,34 +107,39 @@ async fn render_keys(
 async fn render_history(tree: &Tree, key: &[u8], newest: Option<u64>) -> Result<Markup, TreeError> {
     let versions = tree.history(key, newest, VERSIONS_PER_PAGE + 1).await?;
     Ok(html! {
-        (breadcrumbs(&[("Trees", "/trees"), (tree.name(), &tree_url(tree.name()))], &escape_line(key)))
+        (render_heading(tree, &escape_line(key)))
+        @if let Some(entry) = versions.first() {
+            @if let Some(prefix) = locks::lock_prefix(entry.counters.lease, key) {
+                div.toolbar { a.button href=(view_url(tree, "lock", prefix)) { "Holder and waiters" } }
+            }
+            @if entry.value.len() > PREVIEW_BYTES {
+                @let shown = &entry.value[..entry.value.len().min(SHOWN_BYTES_MAX)];
+                pre tabindex="0" { (escape_multiline(shown)) @if shown.len() < entry.value.len() { "…" } }
+            }
+        }
         (render_table("Versions", &["value", "size", "revision", "version", "lease"], html! {
             @for entry in versions.iter().take(VERSIONS_PER_PAGE) {
                 tr {
-                    (render_version(entry))
+                    (render_version(tree, entry))
                 }
             }
         }))
+        @if versions.is_empty() { p.empty { "The retained history has no version of this key." } }
         @if let Some(next) = versions.get(VERSIONS_PER_PAGE) {
             p.small.soft.below { a href={ (history_url(tree, key)) "&revision=" (next.counters.modified) } { "Older versions" } }
         }
     })
 }
 
-fn render_version(entry: &TreeEntry) -> Markup {
+fn render_version(tree: &Tree, entry: &TreeEntry) -> Markup {
     html! {
         td.keys {
             @if entry.is_deletion() { (badge(Tone::Warning, "deleted")) }
-            @else { code { (escape_line(&entry.value[..entry.value.len().min(PREVIEW_BYTES)])) } }
-            @if entry.value.len() > PREVIEW_BYTES { "…" }
+            @else { (render_preview(&entry.value)) }
         }
         td.number { (format_bytes(entry.value_bytes as u64)) }
-        td.number { (entry.counters.modified) }
+        td.number { a href={ (history_url(tree, &entry.key)) "&revision=" (entry.counters.modified) } { (entry.counters.modified) } }
         td.number { (entry.counters.version) }
-        td { (format_lease(entry).unwrap_or_default()) }
+        td { (lease_link(tree, entry.counters.lease)) }
     }
-}
-
-fn history_url(tree: &Tree, key: &[u8]) -> String {
-    format!("{}?key={}", tree_url(tree.name()), URL_SAFE_NO_PAD.encode(key))
 }

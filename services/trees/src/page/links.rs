@@ -1,0 +1,47 @@
+//! The links and cells that a tree's pages share. Keys may be any bytes, so URLs have them in base64.
+
+use super::summary::tree_url;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use client::tree::Tree;
+use maud::html;
+use service_cli::escape::escape_line;
+use service_host::Markup;
+use service_host::html::breadcrumbs;
+
+/// How much of a value a table shows.
+pub(super) const PREVIEW_BYTES: usize = 300;
+
+pub(super) fn render_preview(value: &[u8]) -> Markup {
+    html! { code { (escape_line(&value[..value.len().min(PREVIEW_BYTES)])) } @if value.len() > PREVIEW_BYTES { "…" } }
+}
+
+pub(super) fn view_url(tree: &Tree, view: &str, key: &[u8]) -> String {
+    format!("{}/{view}?key={}", tree_url(tree.name()), URL_SAFE_NO_PAD.encode(key))
+}
+
+pub(super) fn history_url(tree: &Tree, key: &[u8]) -> String {
+    format!("{}?key={}", tree_url(tree.name()), URL_SAFE_NO_PAD.encode(key))
+}
+
+pub(super) fn lease_url(tree: &Tree, lease: i64) -> String {
+    format!("{}/lease?lease={lease:x}", tree_url(tree.name()))
+}
+
+pub(super) fn key_link(tree: &Tree, key: &[u8]) -> Markup {
+    html! { a href=(history_url(tree, key)) { (escape_line(key)) } }
+}
+
+/// Empty for a key without a lease.
+pub(super) fn lease_link(tree: &Tree, lease: i64) -> Markup {
+    html! { @if lease != 0 { a href=(lease_url(tree, lease)) { (format!("{lease:x}")) } } }
+}
+
+/// To the page at `url` that begins with the key `first`.
+pub(super) fn next_page_link(url: &str, first: &[u8]) -> Markup {
+    html! { p.small.soft.below { a href={ (url) "&from=" (URL_SAFE_NO_PAD.encode(first)) } { "Next page" } } }
+}
+
+pub(super) fn render_heading(tree: &Tree, title: &str) -> Markup {
+    breadcrumbs(&[("Trees", "/trees"), (tree.name(), &tree_url(tree.name()))], title)
+}
