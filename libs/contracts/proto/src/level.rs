@@ -62,6 +62,9 @@ impl FormatLevel {
     /// The tombstones of deleted trees.
     pub const TREE_TOMBSTONES: Self = Self(5);
 
+    /// Batches of writes to znodes that run to their end, whatever fails, and renew their session.
+    pub const WHOLE_ZNODE_BATCHES: Self = Self(5);
+
     /// Receipts of Redis pops that exceed one record of the store.
     pub const PAGED_RECEIPTS: Self = Self(5);
 

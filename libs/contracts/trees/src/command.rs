@@ -257,7 +257,9 @@ impl<'a> TreeCommand<'a> {
             Self::Znodes(ZnodeCommand::OpenSession { session, .. }) => {
                 require(session > 0, "a session's id must be positive")
             }
-            Self::Znodes(ZnodeCommand::Write { ref requests, .. }) => {
+            Self::Znodes(
+                ZnodeCommand::Write { ref requests, .. } | ZnodeCommand::WriteAll { ref requests, .. },
+            ) => {
                 check_size(Code::BatchTooLarge, "number of requests", requests.len(), BATCH_REQUESTS_MAX)?;
                 let operations = requests.iter().map(Vec::len).sum();
                 check_size(Code::BatchTooLarge, "number of operations", operations, INSTRUCTIONS_MAX)?;

@@ -5,6 +5,7 @@
 //! | the path with its last `/` doubled, as in `/a//b`; `root` | the data | [`ZnodeAttributes`] |
 //! | `dir:` and the path | | [`ZnodeDirectory`]; absent while that is the default |
 //! | `session:` and the id in hexadecimal | | [`SessionAttributes`] |
+//! | `failures`, only in the history | see [`ZnodeBatchOutcome::failure_record`] | |
 //!
 //! So a znode's children share one prefix, and its descendants another. A zxid is a revision, and a session is a lease. A new child
 //! or ACL writes only the *directory*, because no command can copy a value.
@@ -18,6 +19,7 @@ pub use acl::{ACL_BYTES_MAX, AclEntry, Credentials, Permissions};
 pub use command::{SessionTicket, ZnodeCommand, ZnodeError, ZnodeOperation};
 pub use kind::ZnodeKind;
 pub use outcome::{BATCH_REQUESTS_MAX, ZnodeBatchOutcome};
+pub(crate) use outcome::{FAILURES_KEY, FAILURES_RECORDED, FAILURES_STEP};
 
 use crate::entry::KeyCounters;
 use bincode::{Decode, Encode};

@@ -96,6 +96,33 @@ fn a_batch_goes_on_after_failures_of_one_kind() {
     assert_eq!((children, sequence, shard.znode("/b"), shard.znode("/c")), (1, 2, None, None));
 }
 
+/// A whole batch runs past failures of any kind, records them only in the history, and renews its session. Its bytes are fixed.
+#[test]
+fn a_whole_batch_records_its_failures() {
+    let mut shard = MemoryShard::default();
+    let ticket = shard.open_session(1);
+    let requests = vec![vec![delete("/a")], vec![delete("/")], vec![]];
+    let credentials = Default::default();
+    let command = TreeCommand::Znodes(ZnodeCommand::WriteAll {
+        ticket,
+        credentials,
+        now_ms: 5,
+        requests,
+        renews_session: true,
+    });
+    let bytes = command.encode().unwrap();
+    assert_eq!(bytes[1..5], [1, 14, 5, 2]);
+    assert!(bytes.ends_with(&[10, 3, 1, 1, 2, b'/', b'a', 1, 1, 1, 1, b'/', 1, 0, 1]), "{bytes:?}");
+    shard.advance(1_000);
+    let (key, at) = ZnodeBatchOutcome::decode(shard.run(command).unwrap()).failure_record().unwrap();
+    shard.assert_consistent();
+    assert_eq!((at.revision, shard.tree().keys), (ticket.epoch + 2, 1));
+    let rows = shard.read(QueryKind::Keys(vec![KeyLookup { key, at: Some(at), has_value: true }])).unwrap();
+    assert_eq!(rows[0].entry.value[..], [1, 3, 1, 0, 1, 1, 0, 0, 0]);
+    shard.advance((1 << 30) - 1);
+    assert_eq!(shard.tree().leases, 1);
+}
+
 /// A session with 50,000 znodes ends in one revision, which also updates their parent, and leaves no record behind.
 #[test]
 fn a_session_ends_in_one_revision() {

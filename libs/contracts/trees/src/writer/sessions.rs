@@ -30,7 +30,14 @@ impl<S: TreeStore> TreeWriter<'_, S> {
             }
             ZnodeCommand::Write { ticket, ref credentials, now_ms, ref requests } => {
                 self.check_ticket(ticket)?;
-                return Ok(self.write_znodes(ticket.session, credentials, now_ms, requests));
+                return Ok(self.write_znodes(ticket.session, credentials, now_ms, requests, false));
+            }
+            ZnodeCommand::WriteAll { ticket, ref credentials, now_ms, ref requests, renews_session } => {
+                self.check_ticket(ticket)?;
+                if renews_session {
+                    self.renew_lease(ticket.session)?;
+                }
+                return Ok(self.write_znodes(ticket.session, credentials, now_ms, requests, true));
             }
         }
         Ok(0)

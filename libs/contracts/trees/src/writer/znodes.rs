@@ -2,9 +2,11 @@
 
 use super::znode_plan::{PlannedWrites, ZnodePlan};
 use super::{Timer, TreeWriter};
+use crate::key_range::KeyRange;
 use crate::store::TreeStore;
 use crate::znodes::{
-    CONTAINER_GRACE_MS, Credentials, EXPIRING_LEASE, ZnodeBatchOutcome, ZnodeKey, ZnodeKind, ZnodeOperation,
+    CONTAINER_GRACE_MS, Credentials, EXPIRING_LEASE, FAILURES_KEY, FAILURES_RECORDED, FAILURES_STEP,
+    ZnodeBatchOutcome, ZnodeKey, ZnodeKind, ZnodeOperation,
 };
 
 impl<S: TreeStore> TreeWriter<'_, S> {
@@ -15,25 +17,36 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         credentials: &Credentials,
         now_ms: i64,
         requests: &[Vec<ZnodeOperation<'_>>],
+        runs_all: bool,
     ) -> u64 {
-        let mut outcome = ZnodeBatchOutcome::default();
-        for operations in requests {
+        let (mut outcome, mut failures, mut fits) = (ZnodeBatchOutcome::default(), Vec::new(), true);
+        for (request, operations) in requests.iter().enumerate() {
             let mut plan = self.plan();
             let failure = operations.iter().enumerate().find_map(|(index, operation)| {
                 plan.add(operation, index as u16 + 1, (session, credentials, now_ms))
                     .err()
                     .map(|error| (index, error))
             });
-            match failure {
-                Some((index, error)) if outcome.try_push_failure(index, error) => continue,
-                Some(_) => break,
-                None => outcome.push_success(),
+            if let Some((index, error)) = failure {
+                fits = fits && outcome.try_push_failure(index, error);
+                if !fits && !runs_all {
+                    return outcome.packed;
+                }
+                failures.resize(requests.len(), None);
+                failures[request] = failure;
+                continue;
             }
+            outcome.push_success();
             self.apply_plan(plan.finish());
             self.finish_revision();
             self.publish();
         }
-        outcome.packed
+        if fits {
+            return outcome.packed;
+        }
+        self.put(FAILURES_KEY, (&proto::encode(&failures), None), None, FAILURES_STEP);
+        self.delete(KeyRange::Key(FAILURES_KEY), FAILURES_STEP + 1);
+        FAILURES_RECORDED
     }
 
     /// Deletes those of a lease's keys that are znodes.

@@ -46,6 +46,20 @@ pub enum ZnodeCommand<'a> {
         /// The operations of each take effect together or not at all.
         requests: Vec<Vec<ZnodeOperation<'a>>>,
     },
+    /// As [`Write`](Self::Write), but runs all requests. If the outcome cannot report their failures, one more revision
+    /// [records](super::ZnodeBatchOutcome::failure_record) them. It needs format level 5.
+    WriteAll {
+        /// Whose they are.
+        ticket: SessionTicket,
+        /// What ACLs are checked against.
+        credentials: Credentials,
+        /// The time for `ctime` and `mtime`.
+        now_ms: i64,
+        /// The operations of each take effect together or not at all.
+        requests: Vec<Vec<ZnodeOperation<'a>>>,
+        /// Whether it also restarts the session's TTL.
+        renews_session: bool,
+    },
 }
 
 /// A write, or a part of a `multi`. A `version` of -1 matches any.
@@ -126,7 +140,7 @@ pub enum ZnodeError {
 impl ZnodeCommand<'_> {
     /// A session does not count: a client needs one to make room.
     pub(crate) fn adds_data(&self) -> bool {
-        let Self::Write { requests, .. } = self else { return false };
+        let (Self::Write { requests, .. } | Self::WriteAll { requests, .. }) = self else { return false };
         requests.iter().flatten().any(|operation| {
             matches!(
                 operation,

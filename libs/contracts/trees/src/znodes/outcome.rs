@@ -6,7 +6,8 @@
 //! | 14, 3 | the index of the operation that failed, and its error |
 //! | 38 | which of the first requests failed so |
 //!
-//! A failure that does not fit ends the batch, and its client sends that request again.
+//! A failure that does not fit ends a `Write`, whose client sends that request again. A `WriteAll` goes on, sets all bits, and leaves
+//! its failures in the history: it writes and deletes one key in a revision of its own, which the purge removes like any other.
 
 use super::ZnodeError;
 use crate::entry::HistoryPosition;
@@ -14,6 +15,13 @@ use crate::outcome::TreeOutcome;
 
 /// The most requests in a batch.
 pub const BATCH_REQUESTS_MAX: usize = 256;
+
+/// The key that holds a batch's failures for one step of a revision.
+pub(crate) const FAILURES_KEY: &[u8] = b"failures";
+pub(crate) const FAILURES_STEP: u16 = 1;
+
+/// The outcome of a batch that wrote that key.
+pub(crate) const FAILURES_RECORDED: u64 = u64::MAX;
 
 const OPERATION_SHIFT: u32 = 9;
 const ERROR_SHIFT: u32 = 23;
@@ -42,6 +50,13 @@ impl ZnodeBatchOutcome {
     /// From the outcome of that command.
     pub fn decode(TreeOutcome { revision, amount, .. }: TreeOutcome) -> Self {
         Self { revision, packed: amount }
+    }
+
+    /// Where the failures are if they did not fit; the other methods mean nothing then. The key's value is an encoded list with the
+    /// [`failure`](Self::failure) of each request, and the revision before it is that of the last request.
+    pub fn failure_record(&self) -> Option<(&'static [u8], HistoryPosition)> {
+        let at = HistoryPosition { revision: self.revision, step: FAILURES_STEP };
+        (self.packed == FAILURES_RECORDED).then_some((FAILURES_KEY, at))
     }
 
     /// How many of the first requests ran. The others had no effect.
