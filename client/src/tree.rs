@@ -13,6 +13,7 @@
 //! # Ok(()) }
 //! ```
 
+mod catch_up;
 mod changes;
 mod error;
 mod handle;

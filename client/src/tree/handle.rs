@@ -197,7 +197,9 @@ impl Tree {
     }
 
     /// A handle that reads nothing older than this one has: stale reads may go to different replicas.
-    pub(super) fn monotonic(&self) -> Self {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn monotonic(&self) -> Self {
         match self.client.options.consistency {
             Consistency::Stale { .. } => self.with_consistency(Consistency::Follower),
             Consistency::Linearizable | Consistency::Follower => self.clone(),

@@ -36,7 +36,7 @@ impl ChangeCursor {
 }
 
 impl Tree {
-    /// Up to `bytes_max` of the changes from `from` on, or one larger change.
+    /// Up to `bytes_max` of the changes from `from` on, or one larger change. A stale replica may have none of them yet.
     #[doc(hidden)]
     pub async fn changes_page(
         &self,
@@ -47,9 +47,9 @@ impl Tree {
     ) -> Result<ChangePage, TreeError> {
         let (has_values, has_previous) = (detail != ChangeDetail::Key, detail == ChangeDetail::PreviousValue);
         let kind = QueryKind::Changes { range, from: from.revision(), has_previous };
-        let (tree, cursor) = (self.monotonic(), self.root().change_key(from.position, &from.key));
-        let mut page = tree.query(&TreeQuery { kind, has_values, cursor: Some(&cursor) }, bytes_max).await?;
-        tree.read_omitted_values(&mut page.rows).await?;
+        let cursor = self.root().change_key(from.position, &from.key);
+        let mut page = self.query(&TreeQuery { kind, has_values, cursor: Some(&cursor) }, bytes_max).await?;
+        self.read_omitted_values(&mut page.rows).await?;
         let next = match page.cursor.as_ref().and_then(|cursor| self.root().parse_change(cursor)) {
             Some((position, key)) => ChangeCursor { position, key: Bytes::copy_from_slice(key) },
             None => ChangeCursor::start_of(page.state.revision + 1).max(from.clone()),

@@ -144,6 +144,14 @@ impl Tree {
         bytes_max: u32,
     ) -> Result<TreePage, TreeError> {
         match self.query(query, bytes_max).await {
+            Err(TreeError::Refused(TreeRefusal::FutureRevision)) => {}
+            page => return page,
+        }
+        let has_revision = |state: &TreeState| query.kind.check(state).is_ok();
+        let state = Box::pin(self.catch_up(&has_revision)).await?;
+        query.kind.check(&state)?;
+        match self.query(query, bytes_max).await {
+            // Another replica has answered.
             Err(TreeError::Refused(TreeRefusal::FutureRevision)) => {
                 Box::pin(self.monotonic().query(query, bytes_max)).await
             }

@@ -27,6 +27,8 @@ pub struct ZooKeeperClient<S> {
     pub session: ConnectResponse,
     /// The events that have arrived, for the caller to take.
     pub events: Vec<WatchEvent>,
+    /// The zxid of the last event; -1 if it had none.
+    pub last_event_zxid: i64,
 }
 
 /// The answer to a request.
@@ -61,6 +63,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ZooKeeperClient<S> {
             early_pings: VecDeque::new(),
             session,
             events: Vec::new(),
+            last_event_zxid: -1,
         })
     }
 
@@ -106,6 +109,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ZooKeeperClient<S> {
         let frame = &mut body;
         if xid == EVENT_XID {
             self.events.push(WatchEvent::read_body(frame)?);
+            self.last_event_zxid = zxid;
             return Ok(None);
         }
         let (_, opcode) =

@@ -207,10 +207,15 @@ impl Response {
 }
 
 impl WatchEvent {
-    /// Appends its frame.
+    /// Appends its frame, without a zxid.
     pub fn encode(&self, output: &mut BytesMut) {
+        self.encode_with_zxid(-1, output);
+    }
+
+    /// Appends its frame, with the zxid of its change.
+    pub fn encode_with_zxid(&self, zxid: i64, output: &mut BytesMut) {
         write_frame(output, |output| {
-            ((EVENT_XID, (-1_i64, 0)), (self.kind as i32, CONNECTED_STATE)).write(output);
+            ((EVENT_XID, (zxid, 0)), (self.kind as i32, CONNECTED_STATE)).write(output);
             self.path.write(output);
         });
     }

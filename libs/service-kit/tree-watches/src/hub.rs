@@ -78,7 +78,7 @@ impl WatchHub {
     ) -> Self {
         let registry = Mutex::new(WatchRegistry::new(memory.cache_bytes(CACHE_BYTES_MAX)));
         Self {
-            tree,
+            tree: tree.monotonic(),
             detail,
             registry,
             activated: Notify::new(),
