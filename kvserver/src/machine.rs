@@ -8,6 +8,9 @@ pub use kvserver_machine::{
 };
 
 #[doc(hidden)]
+pub use kvserver_machine::{tree_revision_floor, tree_revisions};
+
+#[doc(hidden)]
 pub use crate::compat::machine_names::*;
 
 /// The limits that are part of the state machine's format.

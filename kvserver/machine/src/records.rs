@@ -40,10 +40,14 @@ pub(super) const TREE_STATE: u8 = b'r';
 pub(super) const TREE_TIMER: u8 = b't';
 /// Followed by the space and root of a tree that was deleted. The value is empty.
 pub(super) const TREE_TOMBSTONE: u8 = b'g';
+/// Followed by a tree's space and root. The value is the revision above which its next incarnation begins.
+pub(super) const TREE_FLOOR: u8 = b'f';
+/// The same for all trees of the shard, also future ones.
+pub(super) const ALL_TREES_FLOOR: u8 = b'o';
 
 /// The kinds of records that are freed together with their space, in the order of freeing, which all replicas must share.
-pub(super) const FREED_WITH_SPACE: [u8; 6] =
-    [EXPIRY, SEQUENCE, LAST_CHANGE, TREE_STATE, TREE_TIMER, TREE_TOMBSTONE];
+pub(super) const FREED_WITH_SPACE: [u8; 7] =
+    [EXPIRY, SEQUENCE, LAST_CHANGE, TREE_STATE, TREE_TIMER, TREE_TOMBSTONE, TREE_FLOOR];
 
 /// How long a coordinator has to finish a transaction before its shards' leaders do. Not part of the format.
 const COORDINATOR_GRACE_MS: u64 = 1_000;
@@ -276,7 +280,7 @@ fn is_valid_record(key: &[u8], record: &[u8]) -> bool {
             _ => false,
         },
         DECIDED => rest.len() == 16 && proto::decode::<TransactionDecisionRecord>(record).is_ok(),
-        COUNTER => rest.is_empty() && record.len() == 8,
+        COUNTER | ALL_TREES_FLOOR => rest.is_empty() && record.len() == 8,
         ALIVE => rest.len() == 8 && proto::decode::<LeaseTimer>(record).is_ok(),
         ENDED => rest.len() == 8 && record.len() == 8,
         ATTACHED_SHARD => rest.len() == 12 && record.is_empty(),
@@ -284,7 +288,7 @@ fn is_valid_record(key: &[u8], record: &[u8]) -> bool {
         EXPIRY => proto::decode::<KeyExpiryRule>(record).is_ok() && is_user_space_key(rest),
         TREE_STATE => trees::TreeState::decode(record).is_some() && is_user_space_key(rest),
         TREE_TOMBSTONE => record.is_empty() && is_user_space_key(rest),
-        SEQUENCE | TREE_TIMER => record.len() == 8 && is_user_space_key(rest),
+        SEQUENCE | TREE_TIMER | TREE_FLOOR => record.len() == 8 && is_user_space_key(rest),
         LAST_CHANGE => proto::decode::<LastWriterRecord>(record).is_ok() && is_user_space_key(rest),
         AUTHOR => rest.len() == 16 && proto::decode::<WriteAuthor>(record).is_ok(),
         _ => false,

@@ -3,15 +3,17 @@
 use super::chunk::{ChunkWriter, MachineStateRecord};
 use super::events::KeyEventKind;
 use super::records::{
-    ATTACHED, EXPIRY, KeyExpiryRule, SEQUENCE, lease_record_key, parse_be_u64, space_record_prefix,
+    ALL_TREES_FLOOR, ATTACHED, EXPIRY, KeyExpiryRule, SEQUENCE, TREE_FLOOR, lease_record_key, parse_be_u64,
+    space_record_prefix,
 };
 use super::shard::Shard;
 use super::state::KvMachine;
 use bincode::{Decode, Encode};
 use proto::{LeaseId, Revision, ShardId, SpaceId, Version};
 use std::ops::Bound;
+use trees::floor::scale_shard_floor;
 
-/// A key or a sequence of a recreated shard.
+/// A key, a sequence or a tree's floor of a recreated shard.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct RecreatedEntry {
     #[doc(hidden)]
@@ -25,6 +27,7 @@ pub struct RecreatedEntry {
 enum EntryContent {
     Key { value: Vec<u8>, version: Version, ttl_ms: Option<u64> },
     Sequence { last: u64 },
+    TreeFloor(u64),
 }
 
 impl RecreatedEntry {
@@ -36,6 +39,18 @@ impl RecreatedEntry {
     /// A sequence whose last number is `last`.
     pub fn sequence(space: SpaceId, prefix: Vec<u8>, last: u64) -> Self {
         Self { space, key: prefix, content: EntryContent::Sequence { last } }
+    }
+
+    /// The revision above which the tree at `root` continues.
+    #[doc(hidden)]
+    pub fn tree_floor(space: SpaceId, root: Vec<u8>, floor: u64) -> Self {
+        Self { space, key: root, content: EntryContent::TreeFloor(floor) }
+    }
+
+    /// Whether it needs [`proto::FormatLevel::TREE_FLOORS`].
+    #[doc(hidden)]
+    pub fn is_tree_floor(&self) -> bool {
+        matches!(self.content, EntryContent::TreeFloor(_))
     }
 
     /// Its shard among `shards`.
@@ -51,11 +66,11 @@ impl RecreatedEntry {
 }
 
 /// A piece whose keys all have the revision `floor`. After the last piece, revisions and lease ids continue above it, and no
-/// earlier watch position is known.
+/// earlier watch position is known. With `is_scaled`, all of the shard's trees get a lower floor.
 pub fn recreation_piece(
     shard: ShardId,
     entries: &[RecreatedEntry],
-    floor: Revision,
+    (floor, is_scaled): (Revision, bool),
     is_last: bool,
 ) -> Vec<u8> {
     let mut piece = ChunkWriter::new(usize::MAX);
@@ -67,6 +82,7 @@ pub fn recreation_piece(
             &MachineStateRecord::Key { shard, key, value, version, created: floor, modified: floor },
         );
     };
+    let tree_floor = scale_shard_floor(floor.0);
     for RecreatedEntry { space, key, content } in entries {
         let record = match content {
             EntryContent::Key { value, version, ttl_ms } => {
@@ -74,6 +90,7 @@ pub fn recreation_piece(
                 ttl_ms.map(|ttl_ms| (EXPIRY, proto::encode(&KeyExpiryRule::Until(ttl_ms))))
             }
             EntryContent::Sequence { last } => Some((SEQUENCE, last.to_be_bytes().to_vec())),
+            EntryContent::TreeFloor(own) => Some((TREE_FLOOR, tree_floor.max(*own).to_be_bytes().to_vec())),
         };
         if let Some((kind, record)) = record {
             push(
@@ -85,6 +102,9 @@ pub fn recreation_piece(
         }
     }
     if is_last {
+        if is_scaled {
+            push(SpaceId::SYSTEM, &[ALL_TREES_FLOOR], &tree_floor.to_be_bytes(), Version(1));
+        }
         let event =
             MachineStateRecord::Event { shard, revision: floor, change: KeyEventKind::Deleted, key: b"" };
         piece.push_key(SpaceId::SYSTEM, &event);
@@ -128,7 +148,7 @@ mod tests {
             RecreatedEntry::key(SpaceId::DEFAULT, b"k".into(), b"v".into(), Version(7), Some(500)),
             RecreatedEntry::sequence(SpaceId::DEFAULT, b"jobs/".into(), 9),
         ];
-        let bytes = &recreation_piece(shard, &entries, floor, true);
+        let bytes = &recreation_piece(shard, &entries, (floor, true), true);
         let step = |step| Command::Move(MoveCommand { shard, epoch: Epoch(5), step });
         let operation = Operation::Lease { key: b"k", word: LeaseCommand::Grant { ttl_ms: 9_000 } };
         for command in [

@@ -9,9 +9,13 @@
 
 use super::chunk::{self, MachineStateRecord};
 use super::copy::{CopyPositionInShard, CopyTracker};
-use super::records::{COUNTER, parse_be_u64};
+use super::records::{COUNTER, TREE_STATE, parse_be_u64, parse_space_key};
 use super::shard::Shard;
 use proto::{Revision, SHARDS_MAX, ShardId, SpaceId};
+use raftstore_machine::LoadError;
+use trees::TreeState;
+use trees::floor::{FLOOR_DIVISOR, SHORT_REVISION_LIMIT, scale_shard_floor};
+use trees::layout::TreeRoot;
 
 /// The lowest floor. No shard counts this far by itself, so a revision above it shows that the shard was raised.
 pub const REVISION_FLOOR_MIN: u64 = 1 << 46;
@@ -45,6 +49,35 @@ pub fn revision_floor(highest: Revision, known_at_ms: u64, now_ms: u64) -> Revis
         false => highest.0.max(then).saturating_add(GAP + now_ms % WRONG_CLOCK_PERIOD_MS * REVISIONS_PER_MS),
     };
     Revision(floor.min(REVISION_FLOOR_MAX))
+}
+
+/// The same for a tree that had the revision `known`. Unless that has 15 digits already, it makes a fraction of a shard's jump.
+pub fn tree_revision_floor(known: u64, known_at_ms: u64, now_ms: u64) -> u64 {
+    let shard_floor = |highest, now_ms| revision_floor(Revision(highest), known_at_ms, now_ms).0;
+    if known >= SHORT_REVISION_LIMIT {
+        return shard_floor(known, now_ms);
+    }
+    let then = shard_floor(0, known_at_ms);
+    let jump = (shard_floor(then, now_ms) - then) / FLOOR_DIVISOR;
+    scale_shard_floor(shard_floor(0, now_ms)).max(known + jump)
+}
+
+/// The shard, name and revision of each tree in a piece of a backup; a later one replaces an earlier one.
+///
+/// # Errors
+/// The reason why this build cannot decode the piece.
+pub fn tree_revisions(piece: &[u8]) -> Result<Vec<(ShardId, String, u64)>, LoadError> {
+    let mut revisions = Vec::new();
+    for record in chunk::decode_records(piece).map_err(LoadError)? {
+        if let (SpaceId::SYSTEM, MachineStateRecord::Key { shard, key: [TREE_STATE, rest @ ..], value, .. }) =
+            record.map_err(LoadError)?
+            && let Some(root) = parse_space_key(rest).and_then(|(_, root)| TreeRoot::parse(root))
+            && let Some(state) = TreeState::decode(value)
+        {
+            revisions.push((shard, root.name().to_owned(), state.revision));
+        }
+    }
+    Ok(revisions)
 }
 
 /// The highest revision or lease id in a piece of a backup.

@@ -15,6 +15,13 @@ pub fn floor_advance(floor: Revision) -> SequenceAdvance<'static> {
     SequenceAdvance { next: floor.0, ..GATE_ADVANCE }
 }
 
+/// The same with a lower floor for the shard's trees, from [`proto::FormatLevel::TREE_FLOORS`] on.
+pub fn scaled_floor_advance(floor: Revision) -> SequenceAdvance<'static> {
+    SequenceAdvance { prefix: SCALED_FLOOR_PREFIX, ..floor_advance(floor) }
+}
+
+const SCALED_FLOOR_PREFIX: &[u8] = b"t";
+
 /// What an advance changes when it commits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SequenceAdvanceTarget {
@@ -22,6 +29,8 @@ pub(super) enum SequenceAdvanceTarget {
     Sequence,
     /// The shard's revision, which rises to at least this one.
     RevisionFloor(Revision),
+    /// That, and the floor of its trees.
+    ScaledRevisionFloor(Revision),
     /// Nothing; see [`GATE_ADVANCE`].
     Gate,
 }
@@ -30,6 +39,9 @@ impl SequenceAdvanceTarget {
     pub(super) fn decode(advance: &SequenceAdvance<'_>) -> Self {
         match (advance.space, advance.next) {
             (SpaceId::SYSTEM, 0) => Self::Gate,
+            (SpaceId::SYSTEM, floor) if advance.prefix == SCALED_FLOOR_PREFIX => {
+                Self::ScaledRevisionFloor(Revision(floor))
+            }
             (SpaceId::SYSTEM, floor) => Self::RevisionFloor(Revision(floor)),
             _ => Self::Sequence,
         }

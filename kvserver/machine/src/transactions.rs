@@ -25,7 +25,7 @@ use super::sequence_advance::SequenceAdvanceTarget;
 use super::shard::Shard;
 use super::state::KvMachine;
 use super::system_writes::set_system_record;
-use super::tree_store::raise_trees;
+use super::tree_store::{raise_trees, raise_with_tree_floor};
 use operations::{DecodedStep, DecodedWrite, KeyWrite, Operation, ReadTarget, WriteAction, WriteMode};
 use proto::{
     Code, Error, KeyExpiry, KeyMutation, LeaseCommand, LeaseDependency, LeaseId, Revision, ShardId,
@@ -454,6 +454,9 @@ fn apply_transaction_part(
                 if raise_shard_revision(id, shard, floor, copies) {
                     raise_trees(id, shard, (now_ms, copies));
                 }
+            }
+            SequenceAdvanceTarget::ScaledRevisionFloor(floor) => {
+                raise_with_tree_floor(id, shard, floor, (now_ms, copies))
             }
             SequenceAdvanceTarget::Gate => {}
         }

@@ -6,9 +6,10 @@ use super::index::IndexEntry;
 use super::keys::SpaceShardKeyMap;
 use super::outcome::WriteOutcome;
 use super::records::{
-    DueExpiration, TREE_STATE, TREE_TIMER, TREE_TOMBSTONE, parse_be_u64, parse_space_key, space_record_key,
+    ALL_TREES_FLOOR, DueExpiration, TREE_FLOOR, TREE_STATE, TREE_TIMER, TREE_TOMBSTONE, parse_be_u64,
+    parse_space_key, space_record_key,
 };
-use super::revision_floor::REVISION_FLOOR_MIN;
+use super::revision_floor::{REVISION_FLOOR_MAX, REVISION_FLOOR_MIN, raise_shard_revision};
 use super::shard::Shard;
 use super::state::KvMachine;
 use super::system_writes::set_system_record;
@@ -16,6 +17,7 @@ use super::value::INLINE_BYTES_MAX;
 use proto::{Revision, ShardId, SpaceId, WritePrecondition};
 use std::borrow::Cow;
 use std::ops::Bound;
+use trees::floor::{FLOOR_MAX, scale_shard_floor};
 use trees::layout::TreeRoot;
 use trees::{OrderedRecords, RawRecord, TreeCommand, TreeOutcome, TreeStore};
 
@@ -46,6 +48,15 @@ impl KvMachine {
     #[doc(hidden)]
     pub fn tree_reserve_bytes(&self) -> u64 {
         self.tree_deletion_bytes().saturating_add(self.tree_deletion_bytes() / 8)
+    }
+
+    /// Whether a served shard was raised without a floor for its trees, so that they follow its revision.
+    #[doc(hidden)]
+    pub fn has_unscaled_floor(&self) -> bool {
+        self.serving_shards().any(|(_, shard)| {
+            shard.events.shard_revision().0 >= REVISION_FLOOR_MIN
+                && shard.system_record(&[ALL_TREES_FLOOR]).is_none()
+        })
     }
 
     /// Whether a tree of a served shard has work that is due.
@@ -79,25 +90,50 @@ impl KvMachine {
         if self.served_shard(id).is_ok_and(|shard| shard.system_records_under(&[TREE_STATE]).next().is_some())
         {
             self.update_shard(id, |shard, copies| {
-                for_each_tree(id, shard, (now_ms, copies), |store, root| trees::report_outage(store, root));
+                for_each_tree(id, shard, TREE_STATE, (now_ms, copies), |store, root| {
+                    trees::report_outage(store, root)
+                });
             });
         }
     }
 }
 
-/// Makes the trees of a shard whose revision was raised continue above it.
+/// Makes the trees of a shard whose revision was raised continue above their floors.
 pub(super) fn raise_trees(id: ShardId, shard: &mut Shard, context: (u64, &mut CopyTracker)) {
-    for_each_tree(id, shard, context, |store, root| trees::continue_above_shard(store, root));
+    for_each_tree(id, shard, TREE_STATE, context, |store, root| trees::continue_above_shard(store, root));
 }
 
+/// Raises a shard to `floor` and its trees to the scaled floor, unless the shard is there already.
+pub(super) fn raise_with_tree_floor(
+    id: ShardId,
+    shard: &mut Shard,
+    floor: Revision,
+    (now_ms, copies): (u64, &mut CopyTracker),
+) {
+    let floor = floor.min(Revision(REVISION_FLOOR_MAX));
+    if floor <= shard.events.shard_revision() {
+        return;
+    }
+    for kind in [TREE_STATE, TREE_TOMBSTONE] {
+        for_each_tree(id, shard, kind, (now_ms, &mut *copies), |store, root| {
+            trees::record_floor(store, root)
+        });
+    }
+    set_system_record(id, shard, &[ALL_TREES_FLOOR], Some(&scale_shard_floor(floor.0).to_be_bytes()), copies);
+    raise_shard_revision(id, shard, floor, copies);
+    raise_trees(id, shard, (now_ms, copies));
+}
+
+/// Visits the trees that have a system record of this `kind`.
 fn for_each_tree(
     id: ShardId,
     shard: &mut Shard,
+    kind: u8,
     (now_ms, copies): (u64, &mut CopyTracker),
     change: fn(&mut ShardTreeStore<'_>, TreeRoot<'_>),
 ) {
-    let states = Vec::from_iter(shard.system_records_under(&[TREE_STATE]).map(|(key, _)| key[1..].to_vec()));
-    for (space, root) in states.iter().filter_map(|key| parse_space_key(key)) {
+    let keys = Vec::from_iter(shard.system_records_under(&[kind]).map(|(key, _)| key[1..].to_vec()));
+    for (space, root) in keys.iter().filter_map(|key| parse_space_key(key)) {
         if let Some(root) = TreeRoot::parse(root) {
             change(&mut ShardTreeStore { id, shard, space, now_ms, copies }, root);
         }
@@ -184,6 +220,16 @@ impl TreeStore for ShardTreeStore<'_> {
 
     fn write_tombstone(&mut self, root: &[u8]) {
         self.set_system_record(TREE_TOMBSTONE, root, Some(&[]));
+    }
+
+    fn floor(&self, root: &[u8]) -> Option<u64> {
+        let read = |key: &[u8]| self.shard.system_record(key).and_then(parse_be_u64);
+        let floor = read(&space_record_key(TREE_FLOOR, self.space, root)).max(read(&[ALL_TREES_FLOOR]))?;
+        Some(floor.min(FLOOR_MAX))
+    }
+
+    fn set_floor(&mut self, root: &[u8], floor: u64) {
+        self.set_system_record(TREE_FLOOR, root, Some(&floor.to_be_bytes()));
     }
 
     fn publish(&mut self, root: &[u8], tree_revision: u64) {

@@ -9,10 +9,10 @@ use crate::replica::Replica;
 use crate::replica::local::LocalReplicas;
 use crate::service::{RecreationRequest, RecreationStep};
 use bytes::Bytes;
-use kvserver_machine::{KvMachine, recreation_piece};
+use kvserver_machine::{KvMachine, RecreatedEntry, recreation_piece};
 use proto::{
-    AfterChunkAction, Code, Error, GroupId, MoveCommand, MoveStep, MoveStepError, ShardId, ShardSet,
-    ShardState,
+    AfterChunkAction, Code, Error, FormatLevel, GroupId, MoveCommand, MoveStep, MoveStepError, ShardId,
+    ShardSet, ShardState,
 };
 use raftstore::CallRejection;
 use shardctrler::{ControllerHandle, GivenUpGroup};
@@ -23,10 +23,11 @@ pub(crate) const RECREATION_SERVICE: u8 = 47;
 pub(crate) async fn serve_recreation(
     replicas: &LocalReplicas,
     controller: &ControllerHandle,
+    level: FormatLevel,
     body: &[u8],
 ) -> Result<Bytes, CallRejection> {
     let request = proto::decode(body).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
-    Ok(proto::encode(&execute(replicas, controller, request).await).into())
+    Ok(proto::encode(&execute(replicas, controller, level, request).await).into())
 }
 
 /// The error is retryable, because this node's map may be late.
@@ -38,6 +39,7 @@ pub(crate) fn given_up_group(controller: &ControllerHandle, group: GroupId) -> R
 async fn execute(
     replicas: &LocalReplicas,
     controller: &ControllerHandle,
+    level: FormatLevel,
     RecreationRequest { group, copy, step, .. }: RecreationRequest,
 ) -> Result<ShardSet, Error> {
     let given_up = given_up_group(controller, group)?;
@@ -51,7 +53,12 @@ async fn execute(
             if let Some(why) = replica.group.shortage().filter(|_| !entries.is_empty()) {
                 return Err(Error::new(Code::InsufficientStorage, why.to_string()));
             }
-            *piece = recreation_piece(shard, &entries, given_up.revision_floor, is_last);
+            let has_floors = level >= FormatLevel::TREE_FLOORS;
+            if !has_floors && entries.iter().any(RecreatedEntry::is_tree_floor) {
+                return Err(Error::new(Code::Unavailable, format!("trees have no floors at {level}")));
+            }
+            let is_scaled = has_floors && !has_unscaled_floor(replicas);
+            *piece = recreation_piece(shard, &entries, (given_up.revision_floor, is_scaled), is_last);
             let end = if is_last { AfterChunkAction::Last } else { AfterChunkAction::More };
             (vec![shard], MoveStep::ImportPiece { copy, number, end, bytes: piece })
         }
@@ -73,6 +80,14 @@ async fn execute(
         }
     }
     waiting_shards(&replica, &given_up).await
+}
+
+/// If the trees of a surviving shard follow its revision, those of the lost shards may have done so too.
+fn has_unscaled_floor(replicas: &LocalReplicas) -> bool {
+    replicas
+        .all()
+        .into_iter()
+        .any(|replica| replica.group.try_read_stale(KvMachine::has_unscaled_floor) == Some(true))
 }
 
 /// The shards that the successor has never served.

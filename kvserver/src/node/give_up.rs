@@ -145,7 +145,8 @@ impl NodeService {
         request: Bytes,
         deadline: Instant,
     ) -> Result<ShardSet, Error> {
-        let local = Box::pin(serve_recreation(&self.router.replicas, &self.controller, &request));
+        let level = self.router.cluster_format_level();
+        let local = Box::pin(serve_recreation(&self.router.replicas, &self.controller, level, &request));
         let is_final = |code: &Code| matches!(code, Code::BadRequest | Code::InsufficientStorage);
         self.router.call_leader(group, (RECREATION_SERVICE, &request), local, is_final, deadline).await
     }

@@ -107,7 +107,10 @@ impl PeerRequestHandler for PeerRpcHandler {
                 }
                 LEADERSHIP_SERVICE => leadership.handle_peer_request(from, &body, deadline).await,
                 CONTACT_SERVICE => cut_off::serve_probe(&router, &body),
-                RECREATION_SERVICE => serve_recreation(&router.replicas, &controller, &body).await,
+                RECREATION_SERVICE => {
+                    serve_recreation(&router.replicas, &controller, router.cluster_format_level(), &body)
+                        .await
+                }
                 rate_limit_sync::RATE_LEDGER_SERVICE => {
                     rate_limit_sync::serve_report(router.authenticator.rate_limiter(), &body)
                 }

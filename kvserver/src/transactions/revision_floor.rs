@@ -4,8 +4,8 @@ use super::coordinator::TransactionCoordinator;
 use super::{decode_transaction_status, random_transaction_id};
 use crate::service::Operation;
 use bytes::Bytes;
-use kvserver_machine::floor_advance;
-use proto::{Error, Revision, ShardId, ShardTransactionPart, TransactionStep};
+use kvserver_machine::{floor_advance, scaled_floor_advance};
+use proto::{Error, FormatLevel, Revision, ShardId, ShardTransactionPart, TransactionStep};
 use tokio::time::Instant;
 
 /// How many shards are raised at once.
@@ -24,7 +24,11 @@ impl TransactionCoordinator {
         deadline: Instant,
     ) -> Result<(), Error> {
         let (client, request_id) = (self.shard_client(), random_transaction_id().0);
-        let part = ShardTransactionPart { tallies: vec![floor_advance(floor)], ..Default::default() };
+        let advance = match client.router.cluster_format_level() >= FormatLevel::TREE_FLOORS {
+            true => scaled_floor_advance(floor),
+            false => floor_advance(floor),
+        };
+        let part = ShardTransactionPart { tallies: vec![advance], ..Default::default() };
         let step = Bytes::from(proto::encode(&TransactionStep::CommitTogether { part, others: Vec::new() }));
         let raise = |shard: &u32| Operation::Transact {
             key: client.sample_key_of_shard(ShardId(*shard)),

@@ -65,6 +65,9 @@ impl FormatLevel {
     /// Batches of writes to znodes that run to their end, whatever fails, and renew their session.
     pub const WHOLE_ZNODE_BATCHES: Self = Self(5);
 
+    /// The revision floors of trees, which are lower than their shards'.
+    pub const TREE_FLOORS: Self = Self(5);
+
     /// Receipts of Redis pops that exceed one record of the store.
     pub const PAGED_RECEIPTS: Self = Self(5);
 

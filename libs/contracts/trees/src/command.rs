@@ -15,11 +15,12 @@ const LOADED_COUNTER_MAX: u64 = 7 << 50;
 /// The shortest retention but 0.
 const RETENTION_MS_MIN: u64 = 1_000;
 
-/// The encoded forms of [`TreeCommand::Delete`] and [`TreeCommand::DeleteWithTombstone`].
+/// The encoded forms of [`TreeCommand::Open`], [`TreeCommand::Delete`] and [`TreeCommand::DeleteWithTombstone`].
+const OPEN: &[u8] = &[TREE_COMMAND_MARK, 1, 0];
 const DELETE: &[u8] = &[TREE_COMMAND_MARK, 1, 12];
 const DELETE_WITH_TOMBSTONE: &[u8] = &[TREE_COMMAND_MARK, 1, 15];
 
-/// No encoding of a command without fields is longer.
+/// No encoding of a command with at most one number is longer.
 const BARE_COMMAND_BYTES_MAX: usize = 16;
 
 /// A write. Each creates the tree if it is missing, except those that continue a load, a deletion or a session.
@@ -86,6 +87,10 @@ pub enum TreeCommand<'a> {
     /// What a node logs for [`Delete`](Self::Delete) from [`FormatLevel::TREE_TOMBSTONES`] on. Clients do not send it.
     #[doc(hidden)]
     DeleteWithTombstone,
+    /// Raises the tree's floor to at least this revision and all that it has issued; the outcome's amount is the new floor. A tree
+    /// below this revision begins a new incarnation. Before [`FormatLevel::TREE_FLOORS`] it only opens the tree, and the amount is 0.
+    #[doc(hidden)]
+    RaiseFloor(u64),
 }
 
 /// A step of a transaction. Branches only skip forward, so nesting needs no recursion.
@@ -222,10 +227,17 @@ impl<'a> TreeCommand<'a> {
 
     /// Gives a client's command the form that a cluster at `level` logs, so that clients need not know the level.
     pub fn adapt_to_level(operation: &mut Operation<'a>, level: FormatLevel) {
-        let is_deletion = matches!(*operation, Operation::Transact { step, .. } if step.len() <= BARE_COMMAND_BYTES_MAX)
-            && matches!(Self::decode(operation), Ok((_, Self::Delete | Self::DeleteWithTombstone)));
-        if is_deletion && let Operation::Transact { step, .. } = operation {
-            *step = if level >= FormatLevel::TREE_TOMBSTONES { DELETE_WITH_TOMBSTONE } else { DELETE };
+        if !matches!(*operation, Operation::Transact { step, .. } if step.len() <= BARE_COMMAND_BYTES_MAX) {
+            return;
+        }
+        let logged = match Self::decode(operation) {
+            Ok((_, Self::Delete)) if level >= FormatLevel::TREE_TOMBSTONES => DELETE_WITH_TOMBSTONE,
+            Ok((_, Self::DeleteWithTombstone)) if level < FormatLevel::TREE_TOMBSTONES => DELETE,
+            Ok((_, Self::RaiseFloor(_))) if level < FormatLevel::TREE_FLOORS => OPEN,
+            _ => return,
+        };
+        if let Operation::Transact { step, .. } = operation {
+            *step = logged;
         }
     }
 
@@ -274,6 +286,7 @@ impl<'a> TreeCommand<'a> {
                 require(revision <= LOADED_COUNTER_MAX, "the revision is out of range")?;
                 retention_ms.map_or(Ok(()), check_retention)
             }
+            Self::RaiseFloor(floor) => require(floor <= LOADED_COUNTER_MAX, "the revision is out of range"),
             Self::SetRetention(retention_ms) => check_retention(retention_ms),
             _ => Ok(()),
         }

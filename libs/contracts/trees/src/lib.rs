@@ -17,6 +17,8 @@
 mod command;
 mod deletion_memory;
 mod entry;
+#[doc(hidden)]
+pub mod floor;
 #[cfg(any(test, debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
 mod key_range;
@@ -43,6 +45,8 @@ pub use query::{KeyLookup, QueryKind, TreeQuery, answer};
 pub use reader::is_superseded;
 pub use state::{TreePhase, TreeState};
 pub use store::{OrderedRecords, RawRecord, TreeStore};
+#[doc(hidden)]
+pub use writer::record_floor;
 pub use writer::{apply, continue_above_shard, discard_version, fire_timer, report_outage};
 
 /// The space of all trees. Only tree commands write there.

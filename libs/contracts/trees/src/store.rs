@@ -64,6 +64,15 @@ pub trait TreeStore {
     /// Remembers that the tree with this root was deleted.
     fn write_tombstone(&mut self, _root: &[u8]) {}
 
+    /// The revision above which the tree's next incarnation begins: the higher of its own floor and that of all the shard's trees.
+    /// Without either, the shard's revision takes its place.
+    fn floor(&self, _root: &[u8]) -> Option<u64> {
+        None
+    }
+
+    /// Replaces the tree's own floor, which outlasts the tree.
+    fn set_floor(&mut self, _root: &[u8], _floor: u64) {}
+
     /// Ends a revision, or a command that wrote records: raises the shard's revision, at least to the tree's, and tells those who watch `root`.
     fn publish(&mut self, root: &[u8], tree_revision: u64);
 }

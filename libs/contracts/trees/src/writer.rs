@@ -1,6 +1,7 @@
 //! Applies commands and timers to a tree. A refused command changes no key.
 
 mod compaction;
+mod incarnation;
 mod leases;
 mod loading;
 mod sessions;
@@ -119,8 +120,13 @@ pub fn report_outage(store: &mut impl TreeStore, root: TreeRoot<'_>) {
     }
 }
 
-/// Makes a tree continue above its shard, whose revision was raised because a lost copy may have counted further. A tree that is
-/// being loaded only gets the new incarnation, from which a restore takes its first revision.
+/// Gives a tree, also a deleted one, a floor of its own. Call it before the shard is raised, whose revision may be the only bound.
+pub fn record_floor(store: &mut impl TreeStore, root: TreeRoot<'_>) {
+    TreeWriter::new(store, root).record_floor(0);
+}
+
+/// Makes a tree continue above its [floor](TreeStore::floor), after its shard was raised because a lost copy may have counted
+/// further. A tree that is being loaded only gets the new incarnation.
 pub fn continue_above_shard(store: &mut impl TreeStore, root: TreeRoot<'_>) {
     let mut tree = TreeWriter::new(store, root);
     if tree.stored.is_some() {
@@ -169,6 +175,7 @@ impl<'w, S: TreeStore> TreeWriter<'w, S> {
             TreeCommand::FinishLoad { load, revision, retention_ms } => {
                 self.finish_load(load, revision, retention_ms)?
             }
+            TreeCommand::RaiseFloor(floor) => return Ok((true, self.raise_floor(floor))),
             TreeCommand::Delete => self.begin_clearing(TreePhase::Deleting),
             TreeCommand::DeleteWithTombstone => {
                 self.store.write_tombstone(self.root.key());

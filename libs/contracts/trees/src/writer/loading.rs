@@ -39,14 +39,6 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         self.write_root_record();
     }
 
-    pub(super) fn begin_incarnation(&mut self) {
-        self.state.incarnation = self.store.shard_revision() + 1;
-        let has_predecessor = self.store.has_predecessor() || self.store.has_tombstone(self.root.key());
-        if has_predecessor && self.state.phase == TreePhase::Serving {
-            self.continue_at(self.state.incarnation);
-        }
-    }
-
     pub(super) fn begin_load(&mut self, load: u64, replaces: bool) -> Result<(), TreeRefusal> {
         if load != self.state.load {
             if !replaces && self.state.phase == TreePhase::Serving && self.state.keys > 0 {
@@ -87,6 +79,9 @@ impl<S: TreeStore> TreeWriter<'_, S> {
     }
 
     pub(super) fn begin_clearing(&mut self, phase: TreePhase) {
+        if self.store.floor(self.root.key()).is_some() {
+            self.record_floor(0);
+        }
         let (TreeState { bytes, retention_ms, .. }, incarnation) =
             (self.state, self.store.shard_revision() + 1);
         self.state = TreeState { phase, incarnation, bytes, retention_ms, ..TreeState::default() };
@@ -125,7 +120,7 @@ impl<S: TreeStore> TreeWriter<'_, S> {
     }
 
     /// The history before `revision` is incomplete, so not even a request that is under way may read it.
-    fn continue_at(&mut self, revision: u64) {
+    pub(super) fn continue_at(&mut self, revision: u64) {
         self.skip_to(revision);
         (self.state.purged, self.state.purge_target) = (revision, revision);
         self.set_timer(Timer::Purge, Some(0));
