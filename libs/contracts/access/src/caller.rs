@@ -2,7 +2,7 @@
 
 use crate::forbidden_message::{describe_missing_role, describe_token_limits, display_key};
 use crate::grant::{CLUSTER, Grant};
-use crate::protected_spaces::METRICS_SPACE;
+use crate::protected_spaces::{ETCD_USERS_SPACE, METRICS_SPACE};
 use crate::scoped_resource::{ScopedResource, describe_scopes};
 use crate::service_scope::{KEYS, ServiceScope};
 use crate::token::Digest;
@@ -231,7 +231,8 @@ impl TokenHolder {
             return needs;
         };
         let changes_configuration = needs == Right::Write && is_protected_space(space) && !self.is_node();
-        let holds_secrets = space == SPACE || (space == METRICS_SPACE && !self.is_node());
+        let holds_secrets =
+            space == SPACE || (matches!(space, METRICS_SPACE | ETCD_USERS_SPACE) && !self.is_node());
         if holds_secrets || changes_configuration { Right::Admin } else { needs }
     }
 

@@ -28,6 +28,8 @@ mod budget;
 mod caller;
 mod clock;
 mod compat;
+#[doc(hidden)]
+pub mod etcd;
 mod exhaustion_log;
 mod files;
 mod forbidden_message;
@@ -70,7 +72,7 @@ pub use grant::{Grant, KeyScope, Role};
 pub use http_token::{COOKIE, token_from_headers};
 pub use login::{LoginProtocol, SealedLogin};
 #[doc(hidden)]
-pub use protected_spaces::APPLICATIONS_SPACE;
+pub use protected_spaces::{APPLICATIONS_SPACE, ETCD_USERS_SPACE};
 #[doc(hidden)]
 pub use protected_spaces::{CERTIFICATES_SPACE, alert_state_prefixes, overflow_prefixes};
 pub use protected_spaces::{SPACE, SPACES_NAMING_CHUNKS, consumer_state_prefixes, is_protected_space};

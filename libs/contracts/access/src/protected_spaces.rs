@@ -9,6 +9,10 @@ pub const SPACE: &str = "access";
 #[doc(hidden)]
 pub const APPLICATIONS_SPACE: &str = "flotilla-apps";
 
+/// The space of etcd's users and roles. Only admins and nodes may even read it, because a reader could guess passwords offline.
+#[doc(hidden)]
+pub const ETCD_USERS_SPACE: &str = "flotilla-etcd";
+
 /// The spaces whose keys configure the cluster: the load balancer's routes, the record of the cluster's clock, retention,
 /// and scrape targets and alert rules, which make nodes send requests.
 const CONFIGURATION_SPACES: [&str; 4] = ["balancer", "flotilla-clock", "flotilla-settings", METRICS_SPACE];
@@ -59,7 +63,7 @@ pub fn overflow_prefixes(space: &str) -> &'static [&'static str] {
 /// Nodes write to the configuration spaces with their own tokens. A service that writes to a space of its caller's choice
 /// must therefore check the caller itself, or reject these spaces.
 pub fn is_protected_space(space: &str) -> bool {
-    [SPACE, SIGNING_SPACE, CERTIFICATES_SPACE, APPLICATIONS_SPACE].contains(&space)
+    [SPACE, SIGNING_SPACE, CERTIFICATES_SPACE, APPLICATIONS_SPACE, ETCD_USERS_SPACE].contains(&space)
         || CONFIGURATION_SPACES.contains(&space)
         || SPACES_NAMING_CHUNKS.contains(&space)
         || BOOKKEEPING_SPACES.contains(&space)

@@ -114,6 +114,9 @@ impl FormatLevel {
     /// Tokens with logins for ZooKeeper, and writes to znodes that carry identities other than digests.
     pub const ZOOKEEPER_LOGINS: Self = Self(5);
 
+    /// etcd's users and roles, which a node of level 4 would neither enforce nor protect.
+    pub const ETCD_USERS: Self = Self(5);
+
     /// The highest that this build reads.
     pub const LATEST: Self = Self::FILE_IDS;
 }
