@@ -137,7 +137,18 @@ impl ConfigReloader {
                 tracing::warn!(good_for, "the new certificate expires before the one it replaced");
             }
         }
-        self.log_certificate_problems(refreshed.err());
+        let mut failure = refreshed.err();
+        for authority in self.tls.client_authorities() {
+            let file = authority.path().display();
+            match authority.refresh() {
+                Ok(true) => {
+                    tracing::info!(%file, "client_authority was read again, and applies to new connections")
+                }
+                Ok(false) => {}
+                Err(error) => failure = failure.or(Some(error)),
+            }
+        }
+        self.log_certificate_problems(failure);
     }
 
     /// Logs certificate problems when new, and periodically after that: why the files were not loaded, and why others would

@@ -1,13 +1,14 @@
 //! A process's TLS configuration, loaded from files and reloadable at run time.
 
+use crate::client_authority::ClientAuthority;
 use crate::files::{CertificateFiles, Error, load_certificates, load_private_key, load_root_store};
 use crate::mode::TlsMode;
 use crate::peers::{PeerVerifier, check_peer_hostname};
 use crate::provider::{client_config_builder, crypto_provider};
 use crate::self_check::{CertificateProblem, CertificateSelfChecker, covers_host};
-use crate::validity::{ValidityPeriod, parse_validity};
 use crate::verifier::{self, ServerVerifier};
 use crate::visitor_certificates::VisitorCertificates;
+use crate::x509::{ValidityPeriod, parse_validity};
 use common::refusals::RefusalLog;
 use rustls::client::WebPkiServerVerifier;
 use rustls::server::WebPkiClientVerifier;
@@ -48,6 +49,8 @@ pub struct Tls {
     state: RwLock<LoadedTlsState>,
     refusals: RefusalLog,
     visitors: VisitorCertificates,
+    /// One for each file.
+    client_authorities: RwLock<Vec<ClientAuthority>>,
 }
 
 /// The configuration for new connections.
@@ -162,6 +165,24 @@ impl Tls {
     /// The certificates that ports for clients choose from by SNI. A reload leaves them alone.
     pub fn visitor_certificates(&self) -> &VisitorCertificates {
         &self.visitors
+    }
+
+    /// The clients' CAs in `path`, which all ports with that file share. If it is unreadable, none is trusted until a refresh succeeds.
+    #[doc(hidden)]
+    pub fn client_authority(&self, path: &Path) -> ClientAuthority {
+        let mut all = self.client_authorities.write().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = all.iter().find(|known| known.path() == path) {
+            return known.clone();
+        }
+        let authority = ClientAuthority::load(path).unwrap_or_else(|_| ClientAuthority::unread(path));
+        all.push(authority.clone());
+        authority
+    }
+
+    /// All that ports use, for the node to refresh.
+    #[doc(hidden)]
+    pub fn client_authorities(&self) -> Vec<ClientAuthority> {
+        self.client_authorities.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// The mode of an HTTP port that has none of its own. It accepts TLS as soon as there is a certificate to show.

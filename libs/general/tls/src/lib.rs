@@ -4,18 +4,21 @@
 //! An **authority** (CA) signs certificates. A **certificate** lists its holder's names and addresses, and the holder's
 //! private **key** proves ownership. Nodes authenticate with certificates, clients with tokens. Any certificate signed by
 //! the CA identifies a node, unless the allowed peer names are configured. A **visitor certificate** is for a public host name: ports
-//! for clients choose it by SNI, and the port for nodes never shows it.
+//! for clients choose it by SNI, and the port for nodes never shows it. A **client certificate** comes from a separate
+//! [`ClientAuthority`], and is a login at the ports that ask for one.
 //!
 //! # Migration
 //! A listener can accept both plain and encrypted connections, because no other supported protocol starts with TLS's first
 //! byte. A cluster can therefore migrate through the steps of [`TlsMode`] without rejecting connections. Files and mode can be
 //! [reloaded](Tls::reload) at any time and apply to new connections.
 
+mod client_authority;
+mod client_identity;
+mod client_verifier;
 mod compat;
 mod config;
 mod error_messages;
 mod files;
-mod grpc;
 mod mode;
 mod peers;
 mod plain_http;
@@ -26,14 +29,15 @@ mod server_stream;
 mod sni;
 #[cfg(test)]
 mod tests;
-mod validity;
 mod verifier;
 mod visitor_certificates;
+mod x509;
 
+pub use client_authority::{ClientAuthority, client_config_with_certificate};
+pub use client_identity::ClientIdentity;
 pub use config::{Tls, TlsListenerAudience, TlsSettings, client_config_with_ca};
 pub use error_messages::{ErrorExplainingStream, explain_tls_error};
 pub use files::{CertificateFiles, Error};
-pub use grpc::{ClientAuthority, client_config_with_certificate};
 pub use mode::TlsMode;
 pub use peers::is_peer_hostname;
 #[doc(hidden)]

@@ -152,7 +152,7 @@ fn explain_invalid_certificate(error: &CertificateError) -> ReasonAndRemedy {
         {
             (
                 "the other side's certificate is of X.509 version 1",
-                "issue it with an extension, such as extendedKeyUsage=clientAuth, which makes it version 3",
+                "issue it with an extension, such as extendedKeyUsage=clientAuth, which makes it version 3; for a client, use flotilla cert client, or add its direct issuer to client_authority",
             )
         }
         Of::Other(other)
@@ -160,7 +160,7 @@ fn explain_invalid_certificate(error: &CertificateError) -> ReasonAndRemedy {
         {
             (
                 "the other side's certificate is that of a CA (CA:TRUE)",
-                "issue it with basicConstraints=CA:FALSE",
+                "issue it with basicConstraints=CA:FALSE; for a client, use flotilla cert client, or add its direct issuer to client_authority",
             )
         }
         _ => ("the other side's certificate is malformed or unsupported", "issue a new one"),

@@ -7,12 +7,14 @@
 //! reconnect. A listener that requires TLS sends nothing before the handshake, except to direct a plain HTTP client to
 //! `https`.
 
+use crate::client_authority::ClientAuthority;
+use crate::client_identity::ClientIdentity;
 use crate::config::{Tls, TlsListenerAudience};
-use crate::grpc::{self, ClientAuthority};
 use crate::mode::TlsMode;
 use crate::plain_http::PlaintextRejectionState;
 use crate::refusals::HandshakeRecorder;
 use crate::sni::{ClientPortPolicy, SniResolver};
+use crate::x509::CertificateFields;
 use common::refusals::RefusalLog;
 use rustls::ServerConfig;
 use std::fmt::Display;
@@ -143,8 +145,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
     /// Lets the client choose HTTP/2, and present a certificate from `authority`. Call it before the first read or write.
     pub fn offer_http2(&mut self, authority: Option<&ClientAuthority>) {
         if let TlsDetectionState::New { config, .. } = &mut self.phase {
-            *config = Arc::new(grpc::server_config(config, authority));
+            // The last choice: gRPC clients offer nothing else, and others keep to HTTP/1.1.
+            Arc::make_mut(config).alpn_protocols.push(b"h2".to_vec());
         }
+        if let Some(authority) = authority {
+            self.request_client_certificate(authority);
+        }
+    }
+
+    /// Lets the client present a certificate from `authority`. Call it before the first read or write.
+    #[doc(hidden)]
+    pub fn request_client_certificate(&mut self, authority: &ClientAuthority) {
+        if let TlsDetectionState::New { config, .. } = &mut self.phase {
+            *config = Arc::new(authority.server_config(config));
+        }
+    }
+
+    /// Parses the names in the client's verified certificate; `None` without one, or if they are malformed.
+    #[doc(hidden)]
+    pub fn client_identity(&self) -> Option<ClientIdentity> {
+        let TlsDetectionState::Secure(secure) = &self.phase else { return None };
+        let certificate = secure.get_ref().1.peer_certificates()?.first()?;
+        ClientIdentity::from_subject(&CertificateFields::parse(certificate)?.subject)
     }
 
     /// Whether the handshake has verified a certificate of the client.

@@ -1,5 +1,6 @@
 //! Both ends of real handshakes, on streams in memory.
 
+mod clients;
 mod visitors;
 
 use crate::server_stream::UNSENT_BYTES_MAX;

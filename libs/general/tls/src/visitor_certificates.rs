@@ -3,7 +3,7 @@
 
 use crate::files::describe_pem_error;
 use crate::provider::crypto_provider;
-use crate::validity::{ValidityPeriod, parse_validity};
+use crate::x509::{ValidityPeriod, parse_validity};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::sign::CertifiedKey;

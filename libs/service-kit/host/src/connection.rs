@@ -22,7 +22,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tls::{ClientAuthority, MaybeTlsStream};
+use tls::{ClientAuthority, ClientIdentity, MaybeTlsStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep, timeout_at};
@@ -175,7 +175,19 @@ impl Connection {
         self.wire.stream.as_ref().is_some_and(|(stream, _)| stream.is_secure())
     }
 
-    /// Whether the client has presented a valid certificate at a listener [with HTTP/2](crate::Listener::with_http2).
+    /// Lets a TLS client present a certificate from `authority`. Call it before the first read or write, at a listener that
+    /// [authenticates by itself](crate::Listener::asking_itself). One [with HTTP/2](crate::Listener::with_http2) has called it.
+    pub fn request_client_certificate(&mut self, authority: &ClientAuthority) {
+        self.wire.stream().request_client_certificate(authority);
+    }
+
+    /// Parses the names in the client's verified certificate, which is known after the first read. An HTTP listener puts
+    /// them into the extensions of each request.
+    pub fn client_identity(&self) -> Option<ClientIdentity> {
+        self.wire.stream.as_ref()?.0.client_identity()
+    }
+
+    /// Whether the client has presented a valid certificate [on request](Self::request_client_certificate).
     pub fn has_client_certificate(&self) -> bool {
         self.wire.stream.as_ref().is_some_and(|(stream, _)| stream.has_client_certificate())
     }

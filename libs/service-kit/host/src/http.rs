@@ -263,12 +263,15 @@ async fn serve_http_connection(
     let (pass, holder) = (connection.pass(), connection.holder().clone());
     let visitor =
         HttpPeer { peer: connection.peer(), local: connection.local()?, caller: connection.caller() };
-    let has_certificate = connection.has_client_certificate();
+    let (has_certificate, identity) = (connection.has_client_certificate(), connection.client_identity());
     let answer = service_fn(|mut request: Request<Incoming>| {
         holder.download().restart();
         request.extensions_mut().insert(holder.clone());
         if has_certificate {
             request.extensions_mut().insert(VerifiedCertificate);
+        }
+        if let Some(identity) = &identity {
+            request.extensions_mut().insert(identity.clone());
         }
         let (host, state, visitor, pass) = (host.clone(), state.clone(), visitor.clone(), pass.clone());
         async move {

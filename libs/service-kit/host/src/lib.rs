@@ -52,6 +52,7 @@ mod boxed_handler;
 mod buffered_body;
 mod builtin_kinds;
 mod chunk_routes;
+mod client_certificates;
 mod clock;
 mod cluster_settings;
 mod command;
