@@ -1,9 +1,7 @@
 //! What the calls at one port of a node share.
 
 use crate::messages::{HeaderResponse, ResponseHeader};
-use crate::settings::{
-    AuthorityFile, CLIENT_AUTHORITY, PROGRESS_INTERVAL_MS, TXN_OPS_MAX, TreePort, WATCH_BYTES_MAX,
-};
+use crate::settings::{CLIENT_AUTHORITY, PROGRESS_INTERVAL_MS, TXN_OPS_MAX, TreePort, WATCH_BYTES_MAX};
 use crate::status::Status;
 use access::{Caller, MemoryAccount, MemoryClass, PermissionTarget};
 use client::tree::{ChangeDetail, Tree, TreeState};
@@ -78,7 +76,7 @@ impl EtcdEndpoint {
             .with_watcher_bytes_max(host.custom_setting(&WATCH_BYTES_MAX)),
             watch_metrics: metrics,
             tree,
-            client_authority: host.custom_setting::<AuthorityFile>(&CLIENT_AUTHORITY).0,
+            client_authority: host.client_authority(&CLIENT_AUTHORITY),
             progress_interval: Duration::from_millis(host.custom_setting(&PROGRESS_INTERVAL_MS)),
             txn_ops_max: host.custom_setting(&TXN_OPS_MAX),
             request_memory: host.memory().account("etcd requests", MemoryClass::Write),

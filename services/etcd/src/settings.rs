@@ -3,7 +3,6 @@
 use service_host::CustomSetting;
 use std::num::{NonZeroU16, NonZeroU32};
 use std::str::FromStr;
-use tls::ClientAuthority;
 
 /// A listener, and the tree that it serves.
 #[derive(Clone, Copy)]
@@ -24,9 +23,7 @@ pub(crate) const ADVERTISE: CustomSetting = CustomSetting::new::<AdvertisedAddre
     "The host:port that the member list gives for this node. If empty, it follows from `listen`.",
 );
 
-pub(crate) const CLIENT_AUTHORITY: CustomSetting = CustomSetting::new::<AuthorityFile>(
-    "client_authority",
-    "",
+pub(crate) const CLIENT_AUTHORITY: CustomSetting = CustomSetting::client_authority(
     "PEM file of the CAs that sign clients' certificates. Such a certificate gives access to all of etcd's keys, and other clients then need a token. Never use `tls.authority` here: its certificates are those of nodes.",
 );
 
@@ -50,8 +47,6 @@ pub(crate) const WATCH_BYTES_MAX: CustomSetting = CustomSetting::new::<usize>(
 
 pub(crate) struct AdvertisedAddress(pub(crate) Option<String>);
 
-pub(crate) struct AuthorityFile(pub(crate) Option<ClientAuthority>);
-
 impl FromStr for AdvertisedAddress {
     type Err = String;
 
@@ -61,14 +56,5 @@ impl FromStr for AdvertisedAddress {
             Some(_) => Ok(Self(Some(text.to_owned()))),
             None => Err(format!("must be host:port, not {text}")),
         }
-    }
-}
-
-impl FromStr for AuthorityFile {
-    type Err = String;
-
-    fn from_str(path: &str) -> Result<Self, String> {
-        let loaded = (!path.is_empty()).then(|| ClientAuthority::load(path.as_ref()));
-        loaded.transpose().map(Self).map_err(|error| format!("must name a file of certificates: {error}"))
     }
 }
