@@ -2,6 +2,7 @@
 
 mod certificates;
 mod chunk_storage;
+mod inspector;
 mod pause_store;
 
 pub(crate) use chunk_storage::ChunkStorageCell;
@@ -122,6 +123,7 @@ pub(crate) fn create_service_hooks(
             .with_guard(guard)
             .with_lost_values(lost_values)
             .with_pause_store(Arc::new(ControllerPauseStore(service.clone())))
+            .with_inspector(Arc::new(inspector::NodeApiInspector(service.clone())))
             .with_cut_off_signal(service.cut_off_signal())
             .with_request_memory(service.request_memory())
             .with_clock_skew(clock_skew)

@@ -360,6 +360,12 @@ pub trait NodeApi: Send + Sync + 'static {
         None
     }
 
+    /// The nodes whose lack of memory or disk keeps new data from `group`, or from its replica here. `None` without such a replica.
+    #[doc(hidden)]
+    fn full_nodes(&self, _group: GroupId) -> Option<Vec<NodeId>> {
+        None
+    }
+
     /// Appends the node's own gauges and counters to those of the front end.
     fn metrics(&self, into: &mut MetricsText);
 

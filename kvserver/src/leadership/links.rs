@@ -9,6 +9,19 @@ use tokio::time::Instant;
 /// A link counts as broken after so many failed probes in a row; one can be lost in a pause of either node.
 const FAILURES_MIN: u32 = 2;
 
+/// The upper bounds by which [`LinkProbeCounts`] sorts round trips, in seconds.
+pub(super) const ROUND_TRIP_BOUNDS_S: [f64; 8] = [0.001, 0.005, 0.025, 0.05, 0.1, 0.15, 0.25, 1.0];
+
+/// All probes of one peer.
+#[derive(Clone, Copy, Default)]
+pub(super) struct LinkProbeCounts {
+    /// Those without a direct answer.
+    pub(super) failed: u64,
+    pub(super) answered: u64,
+    pub(super) answered_within: [u64; ROUND_TRIP_BOUNDS_S.len()],
+    pub(super) total_time: Duration,
+}
+
 /// How one probe of a peer has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LinkProbeResult {
@@ -27,6 +40,21 @@ struct PeerLink {
     failures: u32,
     /// When the peer's latest probe arrived; at first, when this node began to probe it.
     probed_at: Instant,
+    counts: LinkProbeCounts,
+}
+
+impl LinkProbeCounts {
+    fn record(&mut self, result: LinkProbeResult) {
+        let LinkProbeResult::Direct(time) = result else {
+            self.failed += 1;
+            return;
+        };
+        self.answered += 1;
+        self.total_time += time;
+        for (count, bound) in self.answered_within.iter_mut().zip(ROUND_TRIP_BOUNDS_S) {
+            *count += u64::from(time.as_secs_f64() <= bound);
+        }
+    }
 }
 
 /// See the [module](self).
@@ -42,8 +70,15 @@ impl PeerLinks {
     ) {
         let mut previous = std::mem::take(&mut self.0);
         for (peer, result) in probes {
-            let new = PeerLink { round_trip: None, direct_failures: 0, failures: 0, probed_at: now };
-            let link = previous.remove(&peer).unwrap_or(new);
+            let new = PeerLink {
+                round_trip: None,
+                direct_failures: 0,
+                failures: 0,
+                probed_at: now,
+                counts: LinkProbeCounts::default(),
+            };
+            let mut link = previous.remove(&peer).unwrap_or(new);
+            link.counts.record(result);
             let direct_failures = link.direct_failures.saturating_add(1);
             let link = match result {
                 LinkProbeResult::Direct(time) => {
@@ -77,6 +112,10 @@ impl PeerLinks {
         self.0.get(&peer).is_some_and(|link| link.failures >= FAILURES_MIN)
     }
 
+    pub(super) fn probe_counts(&self) -> Vec<(NodeId, LinkProbeCounts)> {
+        self.0.iter().map(|(peer, link)| (*peer, link.counts)).collect()
+    }
+
     /// Each peer's round trip; `None` if the direct link is broken.
     pub(super) fn round_trips(&self) -> impl Iterator<Item = (NodeId, Option<Duration>)> {
         self.0.iter().filter_map(|(peer, link)| match link.direct_failures {
@@ -102,5 +141,7 @@ mod tests {
         assert_eq!(after(LinkProbeResult::Failed), (Some(time), false));
         assert_eq!(after(LinkProbeResult::Failed), (None, true));
         assert_eq!(after(LinkProbeResult::Relayed), (None, false));
+        let (_, counts) = links.probe_counts()[0];
+        assert_eq!((counts.failed, counts.answered_within), (3, [0, 1, 1, 1, 1, 1, 1, 1]));
     }
 }

@@ -73,6 +73,30 @@ pub(crate) fn write_latency_metrics(leadership: &LeaderTransferHandler, into: &m
     let (help, limit) =
         ("The longest round trip that the election timeouts allow.", leadership.host.round_trip_max());
     into.single("flotilla_round_trip_limit_seconds", MetricKind::Gauge, help, limit.as_secs_f64());
+    write_probe_metrics(leadership, into);
+}
+
+fn write_probe_metrics(leadership: &LeaderTransferHandler, into: &mut MetricsText) {
+    let (name, peers) = ("flotilla_peer_probe_failures_total", leadership.lock_links().probe_counts());
+    into.family(name, MetricKind::Counter, "Probes that a peer has not answered directly.");
+    for (peer, counts) in &peers {
+        into.sample(name, &[("peer", &peer.to_string())], counts.failed);
+    }
+    into.family(
+        "flotilla_peer_probe_seconds",
+        MetricKind::Histogram,
+        "Round trips of the probes that a peer has answered.",
+    );
+    for (peer, counts) in &peers {
+        let (bucket, peer) = ("flotilla_peer_probe_seconds_bucket", peer.to_string());
+        let peer = ("peer", peer.as_str());
+        for (bound, count) in super::links::ROUND_TRIP_BOUNDS_S.iter().zip(counts.answered_within) {
+            into.sample(bucket, &[peer, ("le", &bound.to_string())], count);
+        }
+        into.sample(bucket, &[peer, ("le", "+Inf")], counts.answered);
+        into.sample("flotilla_peer_probe_seconds_sum", &[peer], counts.total_time.as_secs_f64());
+        into.sample("flotilla_peer_probe_seconds_count", &[peer], counts.answered);
+    }
 }
 
 /// Reports in a task, so that a controller without a quorum delays no probe. The next window repeats a report that is lost.

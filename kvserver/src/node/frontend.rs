@@ -543,6 +543,11 @@ impl NodeApi for NodeService {
         self.required_spaces.get(name).copied()
     }
 
+    fn full_nodes(&self, group: GroupId) -> Option<Vec<NodeId>> {
+        let replica = self.router.replica_of(group)?;
+        Some(replica.group.full_nodes(&|node| !self.leadership.is_cut_off_from(node)))
+    }
+
     fn metrics(&self, into: &mut MetricsText) {
         let (name, version) = ("flotilla_build_info", env!("CARGO_PKG_VERSION"));
         into.family(name, MetricKind::Gauge, "1, with the release that runs.");

@@ -64,6 +64,18 @@ impl<M: Machine + ?Sized> Group<M> {
         admission.quorum_shortage(&self.status().voters, |voter| self.is_responsive(voter))
     }
 
+    /// The nodes behind a [`shortage`](Self::shortage), also at a follower: this node if it rejects new data, and the voters that do
+    /// if too few others are reachable or one of them still leads.
+    #[doc(hidden)]
+    pub fn full_nodes(&self, is_reachable: &dyn Fn(NodeId) -> bool) -> Vec<NodeId> {
+        let (admission, voters) = (&self.inner.admission, self.status().voters);
+        let peers = admission.refusing.rejecting_peers();
+        let is_blocked = self.leader().is_some_and(|leader| peers.contains_key(&leader))
+            || admission.quorum_shortage(&voters, is_reachable).is_some();
+        let own = admission.reserve.write_admission().refusal().map(|_| self.inner.node);
+        peers.into_keys().filter(|peer| is_blocked && voters.contains(peer)).chain(own).collect()
+    }
+
     /// The voter that should replace this node as leader while it rejects new data: one with capacity, provided a majority
     /// has capacity and no transfer failed recently.
     fn pick_successor_with_capacity(&self) -> Option<NodeId> {

@@ -28,6 +28,14 @@ use tokio::sync::watch;
 const EVENTS_TYPE: &str = "text/event-stream";
 const REASON: &str = "this node is cut off from the cluster; use another node";
 
+/// What a listener does when the node is cut off.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CutOffAction {
+    ClosePortAndConnections,
+    CloseConnections,
+    Continue,
+}
+
 /// Whether the node is cut off. The default never is.
 #[derive(Clone, Debug)]
 pub(crate) struct CutOffSignal(pub(crate) watch::Receiver<bool>);
@@ -41,6 +49,16 @@ impl Default for CutOffSignal {
 impl CutOffSignal {
     pub(crate) fn is_cut_off(&self) -> bool {
         *self.0.borrow()
+    }
+
+    /// Completes when a connection that begins now must close.
+    pub(crate) async fn wait_for_closing(&self, action: CutOffAction) {
+        match action {
+            CutOffAction::ClosePortAndConnections => {}
+            CutOffAction::CloseConnections => self.wait_until(false).await,
+            CutOffAction::Continue => std::future::pending().await,
+        }
+        self.wait_until(true).await;
     }
 
     /// Completes once the signal has this value.

@@ -4,6 +4,7 @@ use crate::automation_pauses::{AutomationPauses, PauseStore};
 use crate::clock::SharedClockSkew;
 use crate::cut_off::CutOffSignal;
 use crate::guard::Guard;
+use crate::node_inspector::NodeInspector;
 use crate::pause::WallClock;
 use crate::settings::CustomSetting;
 use crate::sockets::{Sockets, SystemSockets};
@@ -39,6 +40,7 @@ pub struct HostEnvironment {
     /// `None` in a host without a disk.
     pub(crate) chunk_storage: Option<chunks::Environment>,
     pub(crate) lost_values: Arc<LostValueSource>,
+    pub(crate) inspector: Option<Arc<dyn NodeInspector>>,
     pub(crate) automation_pauses: AutomationPauses,
 }
 
@@ -103,6 +105,13 @@ impl HostEnvironment {
         Self { lost_values, ..self }
     }
 
+    /// Services read the node's own state through `inspector`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_inspector(self, inspector: Arc<dyn NodeInspector>) -> Self {
+        Self { inspector: Some(inspector), ..self }
+    }
+
     /// Automations obey the pauses in `store`.
     #[must_use]
     pub fn with_pause_store(self, store: Arc<dyn PauseStore>) -> Self {
@@ -130,6 +139,7 @@ impl Default for HostEnvironment {
             sockets: Arc::new(SystemSockets),
             transport: None,
             chunk_storage: None,
+            inspector: None,
             automation_pauses: AutomationPauses::default(),
             lost_values: Arc::new(|_| Box::pin(async { Ok(LostValuePage::default()) })),
         }

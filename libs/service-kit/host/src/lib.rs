@@ -80,6 +80,7 @@ mod lost_shards;
 mod methods;
 mod metrics;
 mod metrics_reporter;
+mod node_inspector;
 mod offset_keys;
 mod page_request;
 mod paged_listing;
@@ -160,6 +161,8 @@ pub use maud::Markup;
 pub use metrics::{BatchCounts, OperationMetrics, OperationName};
 #[doc(hidden)]
 pub use metrics_reporter::cluster_metrics_task;
+#[doc(hidden)]
+pub use node_inspector::NodeInspector;
 pub use offset_keys::{LoweredOffset, OffsetKeys, PartitionEnds, PartitionHeads};
 pub use page_request::ConsolePageRequest;
 #[doc(hidden)]

@@ -2,6 +2,7 @@
 
 use crate::auth::{ConnectionAuth, ListenerAccessPolicy};
 use crate::connection::Connection;
+use crate::cut_off::CutOffAction;
 use crate::datagram::Datagram;
 use crate::error::{Failure, PanicError};
 use crate::host::Host;
@@ -53,8 +54,7 @@ pub struct Listener {
     pub(crate) wire_protocol: ListenerProtocol,
     proxy_parser: Option<ProxyHeaderParser>,
     dispatch: DatagramDispatch,
-    /// Whether the port and its connections close while the node is cut off; never for UDP.
-    closes_when_cut_off: bool,
+    when_cut_off: CutOffAction,
     pub(crate) http_routes: Vec<ListenerRouteDoc>,
 }
 
@@ -125,7 +125,7 @@ impl Listener {
             protocol,
             wire_protocol: ListenerProtocol::Custom,
             proxy_parser: None,
-            closes_when_cut_off: true,
+            when_cut_off: CutOffAction::ClosePortAndConnections,
             dispatch: DatagramDispatch::Concurrent,
             http_routes: Vec::new(),
         }
@@ -193,7 +193,14 @@ impl Listener {
     /// memory, or whose clients would lose data with their connection.
     #[must_use]
     pub fn serve_while_cut_off(self) -> Self {
-        Self { closes_when_cut_off: false, ..self }
+        Self { when_cut_off: CutOffAction::Continue, ..self }
+    }
+
+    /// Closes only the connections when the node is [cut off](Host::cut_off). The service must send new clients away itself.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn keep_port_open_when_cut_off(self) -> Self {
+        Self { when_cut_off: CutOffAction::CloseConnections, ..self }
     }
 
     /// A UDP listener called `name`; `serve` handles datagrams concurrently.
@@ -212,7 +219,7 @@ impl Listener {
             protocol,
             wire_protocol: ListenerProtocol::Custom,
             proxy_parser: None,
-            closes_when_cut_off: false,
+            when_cut_off: CutOffAction::Continue,
             dispatch: DatagramDispatch::Concurrent,
             http_routes: Vec::new(),
         }
@@ -287,7 +294,7 @@ impl Listener {
             access_policy: entrance,
             auth_method: self.auth_method,
             dispatch: self.dispatch,
-            closes_when_cut_off: self.closes_when_cut_off,
+            when_cut_off: self.when_cut_off,
             lines: host.memory().account("listener lines", MemoryClass::Write),
             slots: places,
             acceptor: Arc::new(PortAcceptor {
@@ -336,7 +343,7 @@ struct ListenerContext {
     access_policy: Arc<ListenerAccessPolicy>,
     auth_method: AuthMethod,
     dispatch: DatagramDispatch,
-    closes_when_cut_off: bool,
+    when_cut_off: CutOffAction,
     /// Long lines that have not ended.
     lines: MemoryAccount,
     slots: Arc<Semaphore>,
@@ -357,7 +364,7 @@ impl ListenerContext {
         loop {
             tokio::select! {
                 biased;
-                () = self.wait_for_cut_off() => {}
+                () = self.host.cut_off(), if self.when_cut_off == CutOffAction::ClosePortAndConnections => {}
                 () = self.accept_loop(listener, serve, visitors) => {}
             }
             self.part.set_state(PartState::Waiting);
@@ -366,11 +373,6 @@ impl ListenerContext {
             listener = reopened.map_err(|error| format!("cannot listen on {address} again: {error}"))?;
             self.part.set_listening(address);
         }
-    }
-
-    /// Completes when this listener must send its clients away.
-    async fn wait_for_cut_off(&self) {
-        if self.closes_when_cut_off { self.host.cut_off().await } else { std::future::pending().await }
     }
 
     /// Accepts connections for ever.
@@ -497,7 +499,9 @@ impl ListenerContext {
             () = pass.wait_until_revoked() => tracing::debug!(?pass, "a client's token was revoked"),
             served = serving => self.log_outcome(served),
             () = holder.evicted() => tracing::debug!(%peer, "closing a slow client's connection for others"),
-            () = self.wait_for_cut_off() => tracing::debug!(%peer, "closing a connection: the node is cut off"),
+            () = self.host.cut_off_signal().wait_for_closing(self.when_cut_off) => {
+                tracing::debug!(%peer, "closing a connection: the node is cut off");
+            }
             () = self.authentication_timeout(&pass) => {
                 self.refuse(PortLimit::AuthenticationMs(self.settings.message_timeout_ms), peer);
             }

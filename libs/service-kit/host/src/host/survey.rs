@@ -1,10 +1,12 @@
 //! Reads the same route from every node, for figures that each node keeps for itself.
 
 use super::Host;
+use crate::node_inspector::NodeInspector;
 use client::TopologyNode;
 use common::task::join_all;
 use maud::{Markup, html};
 use serde::de::DeserializeOwned;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -22,6 +24,12 @@ pub struct NodeSurvey<T> {
 }
 
 impl Host {
+    /// Reads this node's own figures; `None` in a host that was assembled without a node.
+    #[doc(hidden)]
+    pub fn inspector(&self) -> Option<Arc<dyn NodeInspector>> {
+        self.node.environment.inspector.clone()
+    }
+
     /// Gets the JSON at `path` from all nodes at once, with this node's token, and waits at most 2 s.
     ///
     /// # Errors
