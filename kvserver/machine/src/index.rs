@@ -6,6 +6,7 @@
 
 mod leaf;
 mod packed_keys;
+mod skip_marks;
 #[cfg(test)]
 mod tests;
 
@@ -13,6 +14,8 @@ use super::value::VersionedValue;
 use leaf::Leaf;
 use packed_keys::PackedKeys;
 use std::ops::Bound;
+use std::sync::atomic::{AtomicU64, Ordering};
+use trees::SkipRule;
 
 const LEAVES_MAX: usize = 128;
 
@@ -36,6 +39,8 @@ struct InnerNode<T> {
     /// One fewer than `children`: the keys of child `n + 1` are at least separator `n`, and those before it are less.
     separators: PackedKeys,
     children: Vec<T>,
+    /// Of a branch: the revision from which scans may [skip](KeyIndex::skip_keys) all its keys; 0 if that is unknown.
+    skipped_since: AtomicU64,
 }
 
 /// A place in the index, until a key is inserted or removed.
@@ -64,13 +69,13 @@ pub(super) struct IndexRangeIter<'a> {
 
 impl<T> Default for InnerNode<T> {
     fn default() -> Self {
-        Self { separators: PackedKeys::default(), children: Vec::new() }
+        Self { separators: PackedKeys::default(), children: Vec::new(), skipped_since: AtomicU64::new(0) }
     }
 }
 
 impl<T> InnerNode<T> {
     fn with_child(child: T) -> Self {
-        Self { separators: PackedKeys::default(), children: vec![child] }
+        Self { children: vec![child], ..Self::default() }
     }
 
     /// Without the children's own allocations.
@@ -95,7 +100,10 @@ impl<T> InnerNode<T> {
     fn split_off(&mut self, at: usize) -> (Vec<u8>, Self) {
         let (separators, separator) = (self.separators.split_off(at), self.separators.get(at - 1).to_vec());
         self.separators.remove(at - 1);
-        (separator, Self { separators, children: packed_keys::split_off(&mut self.children, at) })
+        (
+            separator,
+            Self { separators, children: packed_keys::split_off(&mut self.children, at), ..Self::default() },
+        )
     }
 }
 
@@ -162,6 +170,33 @@ impl KeyIndex {
         std::iter::successors(first, |at| self.position_before(*at)).map(|at| self.at(at))
     }
 
+    /// See [`trees::OrderedRecords::skip_records`].
+    pub(super) fn skip_keys(&self, from: &[u8], revision: u64, rule: &mut SkipRule<'_>) -> Option<&[u8]> {
+        let mut at = self.locate(from).unwrap_or_else(|absent| absent);
+        loop {
+            let branch = self.root.children.get(at.branch)?;
+            if !(1..=revision).contains(&branch.skipped_since.load(Ordering::Relaxed)) {
+                let (is_whole, mut since) = (at.leaf == 0 && at.slot == 0, 1);
+                while let Some(leaf) = branch.children.get(at.leaf) {
+                    for slot in leaf.unskipped_slots(at.slot, revision) {
+                        let before = self.position_before(IndexPosition { slot, ..at });
+                        let key = leaf.keys.get(slot);
+                        match rule(before.map(|before| self.at(before).key).unwrap_or_default(), key) {
+                            Some(first) if first <= revision => leaf.skipped.mark(slot, first),
+                            _ => return Some(key),
+                        }
+                    }
+                    since = leaf.skipped.since().max(since);
+                    at = IndexPosition { leaf: at.leaf + 1, slot: 0, ..at };
+                }
+                if is_whole {
+                    branch.skipped_since.store(since, Ordering::Relaxed);
+                }
+            }
+            at = IndexPosition { branch: at.branch + 1, leaf: 0, slot: 0 };
+        }
+    }
+
     pub(super) fn update<T>(
         &mut self,
         at: IndexPosition,
@@ -179,6 +214,7 @@ impl KeyIndex {
         self.len += 1;
         let is_last_branch = at.branch + 1 == self.root.children.len();
         let branch = &mut self.root.children[at.branch];
+        *branch.skipped_since.get_mut() = 0;
         let is_last_leaf = is_last_branch && at.leaf + 1 == branch.children.len();
         let left = &mut branch.children[at.leaf];
         self.allocated_bytes -= left.allocated_bytes();

@@ -45,6 +45,10 @@ impl SpaceShardKeyMap {
         self.index.keys_before(end)
     }
 
+    pub(super) fn index(&self) -> &KeyIndex {
+        &self.index
+    }
+
     pub(super) fn usage(&self) -> SpaceUsage {
         SpaceUsage { keys: self.index.len() as u64, bytes: self.bytes }
     }

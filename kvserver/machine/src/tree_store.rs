@@ -246,6 +246,15 @@ impl TreeStore for ShardTreeStore<'_> {
 impl OrderedRecords for SpaceShardKeyMap {
     type Handle<'a> = IndexEntry<'a>;
 
+    fn skip_records<'a>(
+        &'a self,
+        from: &'a [u8],
+        revision: u64,
+        rule: &mut trees::SkipRule<'_>,
+    ) -> Option<&'a [u8]> {
+        self.index().skip_keys(from, revision, rule)
+    }
+
     fn records_from<'a>(
         &'a self,
         key: &[u8],

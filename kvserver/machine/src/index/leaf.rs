@@ -1,6 +1,7 @@
 //! Up to 64 neighbouring keys with their entries, and a bit per key for eviction.
 
 use super::packed_keys::{self, PackedKeys};
+use super::skip_marks::SkipMarks;
 use crate::value::VersionedValue;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -19,6 +20,7 @@ pub(super) struct Leaf {
     evictable: u64,
     /// The entries that were used since the clock's hand passed. Readers set these under a shared lock.
     used: AtomicU64,
+    pub(super) skipped: SkipMarks,
 }
 
 impl Leaf {
@@ -72,6 +74,16 @@ impl Leaf {
         was_used
     }
 
+    /// The entries from `from` on that a scan at `revision` must look at.
+    pub(super) fn unskipped_slots(&self, from: usize, revision: u64) -> impl Iterator<Item = usize> {
+        let mut left = below(self.len()) & !below(from) & !self.skipped.slots_at(revision);
+        std::iter::from_fn(move || {
+            let slot = left.trailing_zeros() as usize;
+            left &= left.checked_sub(1)?;
+            Some(slot)
+        })
+    }
+
     /// The first evictable entry from `from` on that is not marked. Clears the marks up to it, or to the end.
     pub(super) fn advance_hand(&mut self, from: usize) -> Option<usize> {
         let (used, ahead) = (self.used.get_mut(), !below(from));
@@ -84,6 +96,7 @@ impl Leaf {
         let open = |bits: u64| bits & below(at) | (bits & !below(at)) << 1;
         self.evictable = open(self.evictable) | u64::from(entry.value.is_evictable()) << at;
         *self.used.get_mut() = open(*self.used.get_mut());
+        self.skipped = self.skipped.moved(open);
         self.keys.insert(at, key);
         packed_keys::insert(&mut self.entries, at, entry);
     }
@@ -91,6 +104,7 @@ impl Leaf {
     pub(super) fn remove(&mut self, at: usize) -> VersionedValue {
         let close = |bits: u64| bits & below(at) | bits >> 1 & !below(at);
         (self.evictable, *self.used.get_mut()) = (close(self.evictable), close(*self.used.get_mut()));
+        self.skipped = self.skipped.moved(close);
         self.keys.remove(at);
         packed_keys::remove(&mut self.entries, at)
     }
@@ -100,15 +114,18 @@ impl Leaf {
         let at = self.len() / 2;
         let split = |bits: &mut u64| std::mem::replace(bits, *bits & below(at)) >> at;
         let (evictable, used) = (split(&mut self.evictable), split(self.used.get_mut()).into());
+        let skipped = self.skipped.moved(|bits| bits >> at);
+        self.skipped = self.skipped.moved(|bits| bits & below(at));
         Self {
             keys: self.keys.split_off(at),
             entries: packed_keys::split_off(&mut self.entries, at),
             evictable,
             used,
+            skipped,
         }
     }
 
-    /// Adds a leaf that [fits](Self::fits_with), and whose keys all follow these.
+    /// Adds a leaf that [fits](Self::fits_with), and whose keys all follow these. The next scan restores its skip marks.
     pub(super) fn append(&mut self, right: Self) {
         self.evictable |= right.evictable << self.len();
         *self.used.get_mut() |= right.used.into_inner() << self.entries.len();

@@ -44,6 +44,8 @@ pub use page::TreePage;
 pub use query::{KeyLookup, QueryKind, TreeQuery, answer};
 pub use reader::is_superseded;
 pub use state::{TreePhase, TreeState};
+#[doc(hidden)]
+pub use store::SkipRule;
 pub use store::{OrderedRecords, RawRecord, TreeStore};
 #[doc(hidden)]
 pub use writer::record_floor;

@@ -165,11 +165,13 @@ impl<'a, R: OrderedRecords, F: FnMut(R::Handle<'a>, usize) -> &'a [u8]> QueryRun
     ) -> Option<&'a [u8]> {
         let mut bounds = self.tree.root.version_range(range);
         bounds.start = self.cursor.map_or(bounds.start, <[u8]>::to_vec);
-        for (scanned, key) in self.tree.scan(bounds, at).enumerate() {
+        let mut scanned = 0;
+        for key in self.tree.scan(bounds, at) {
             let cursor = Some(key.newest.1.key);
-            if scanned == SCANNED_MAX {
+            if scanned >= SCANNED_MAX {
                 return cursor;
             }
+            scanned += 1 + key.skip_steps;
             let Some((_, record)) = key.live else { continue };
             let is_passed = if limit > 0 { self.page.try_push(record, None) } else { counts_all };
             if !is_passed {

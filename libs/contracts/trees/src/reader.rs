@@ -9,6 +9,9 @@ use std::ops::Range;
 /// After passing this many versions of one key, a search is cheaper than further steps.
 const STEPS_BEFORE_SEEK: usize = 8;
 
+/// The most records that one skip looks at.
+const SKIP_STEPS_MAX: usize = 1 << 16;
+
 pub(crate) type Record<'a, R> = RawRecord<'a, <R as OrderedRecords>::Handle<'a>>;
 pub(crate) type Version<'a, R> = (VersionKey<'a>, Record<'a, R>);
 
@@ -22,6 +25,8 @@ pub(crate) struct ScannedKey<'a, R: OrderedRecords + 'a> {
     pub(crate) newest: Version<'a, R>,
     /// The version at the scan's position, unless the key was absent then.
     pub(crate) live: Option<Version<'a, R>>,
+    /// How many records the scan looked at to skip the deleted keys after this one.
+    pub(crate) skip_steps: usize,
 }
 
 /// Whether `record` is a version whose key has a later one.
@@ -79,7 +84,8 @@ impl<'a, 'r, R: OrderedRecords> TreeReader<'a, 'r, R> {
         self.scan(self.root.version_range(range), HistoryPosition::LATEST).filter_map(|key| Some(key.live?.0))
     }
 
-    /// The keys whose records are in `bounds`. Each takes bounded time, however many versions it has.
+    /// The keys whose records are in `bounds`. Each takes bounded time, however many versions it has. Keys whose last
+    /// change is a deletion up to `at` may be left out. Which ones differs between replicas, so no command may depend on them.
     pub(crate) fn scan(
         self,
         bounds: Range<Vec<u8>>,
@@ -103,8 +109,43 @@ impl<'a, 'r, R: OrderedRecords> TreeReader<'a, 'r, R> {
                     versions = self.versions_from(&self.root.sibling_bound(older, target));
                 }
             }
-            Some(ScannedKey { newest, live: visible.filter(|(version, _)| !version.is_deletion()) })
+            let (live, mut skip_steps) = (visible.filter(|(version, _)| !version.is_deletion()), 0);
+            if live.is_none()
+                && let Some((version, record)) = next
+                && version.is_deletion()
+                && version.position() <= at
+                && record.key < &bounds.end[..]
+            {
+                next = None;
+                if let Some(stop) = self.skip_deleted_keys(record.key, &bounds.end, at, &mut skip_steps) {
+                    versions = self.versions_from(&self.root.sibling_bound(stop, HistoryPosition::LATEST));
+                    next = versions.next();
+                }
+            }
+            Some(ScannedKey { newest, live, skip_steps })
         })
+    }
+
+    /// Returns any version of the key at which a scan continues. Only a key's newest version can stop a skip, and an older one never
+    /// becomes the newest, because the purge removes the oldest first.
+    fn skip_deleted_keys(
+        self,
+        from: &'a [u8],
+        end: &[u8],
+        at: HistoryPosition,
+        steps: &mut usize,
+    ) -> Option<VersionKey<'a>> {
+        let mut rule = |previous: &[u8], record: &[u8]| {
+            *steps += 1;
+            let version =
+                self.root.parse_version(record).filter(|_| record < end && *steps < SKIP_STEPS_MAX)?;
+            match self.root.parse_version(previous) {
+                Some(newer) if newer.escaped_key == version.escaped_key => Some(0),
+                _ => version.is_deletion().then(|| version.position().revision),
+            }
+        };
+        let complete_revision = at.revision.saturating_sub(u64::from(at.step < u16::MAX));
+        self.root.parse_version(self.records?.skip_records(from, complete_revision, &mut rule)?)
     }
 
     /// The changes from the record `bound` on, each with its record's key.

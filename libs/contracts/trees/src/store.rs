@@ -13,6 +13,10 @@ pub struct RawRecord<'a, H> {
     pub handle: H,
 }
 
+/// Takes the keys of two neighbouring records. Returns the revision from which scans may skip the second, or `None` to stop there.
+#[doc(hidden)]
+pub type SkipRule<'r> = dyn FnMut(&[u8], &[u8]) -> Option<u64> + 'r;
+
 /// The records of all trees of a shard.
 pub trait OrderedRecords {
     /// See [`RawRecord::handle`].
@@ -25,6 +29,18 @@ pub trait OrderedRecords {
         &'a self,
         key: &[u8],
     ) -> impl Iterator<Item = RawRecord<'a, Self::Handle<'a>>> + use<'a, Self>;
+
+    /// Passes records, beginning with `from`, that `rule` lets a scan at `revision` skip. Returns the key of the next, if there is one.
+    /// A revision that `rule` gives holds as long as its record exists, so a store may remember it.
+    #[doc(hidden)]
+    fn skip_records<'a>(
+        &'a self,
+        from: &'a [u8],
+        _revision: u64,
+        _rule: &mut SkipRule<'_>,
+    ) -> Option<&'a [u8]> {
+        Some(from)
+    }
 }
 
 /// A shard while it applies one command.

@@ -67,7 +67,7 @@ impl<S: TreeStore> TreeWriter<'_, S> {
             Instruction::RequireUnchanged { range, since } => {
                 // A purged deletion leaves no trace.
                 let is_known = self.state.check_unpurged(since).is_ok();
-                let mut keys = tree.scan(self.root.version_range(range), HistoryPosition::LATEST);
+                let mut keys = tree.scan(self.root.version_range(range), HistoryPosition::end_of(since));
                 if is_known && keys.all(|key| key.newest.0.position().revision <= since) {
                     Ok(())
                 } else {
