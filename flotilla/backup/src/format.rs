@@ -9,3 +9,4 @@ pub(crate) mod merge;
 pub(crate) mod packs;
 pub(crate) mod parts;
 pub(crate) mod stored_files;
+pub(crate) mod tree_history;

@@ -130,7 +130,9 @@ async fn replace_groups(
     let mut uploaders = Vec::new();
     for group in &given_up {
         uploaders.push(
-            recreate(&client, group, shard_count, &source, &*context.observer).await.map_err(resumable)?,
+            recreate(&client, group, shard_count, (&source, pauses.is_supported), &*context.observer)
+                .await
+                .map_err(resumable)?,
         );
     }
     let repairer =
@@ -254,12 +256,12 @@ async fn take_off_the_map(admin: &AdminClient, group: GroupId) -> Result<GivenUp
     )))
 }
 
-/// Fills the shards of `group`, and has them served.
+/// Fills the shards of `group`, and has them served. The level that has pauses also `has_tree_floors`.
 async fn recreate(
     client: &Client,
     group: &GivenUpGroupJson,
     shard_count: u32,
-    source: &ShardSource,
+    (source, has_tree_floors): (&ShardSource, bool),
     observer: &dyn Observer,
 ) -> Result<ShardUploader, Error> {
     let mut uploader = ShardUploader::begin(client, GroupId(group.id), shard_count).await?;
@@ -268,7 +270,7 @@ async fn recreate(
         observer.warn("an earlier run has recreated shards, and these stay as they are");
     }
     if !waiting.shards.is_empty() {
-        let owned = source.upload(&mut uploader).await?;
+        let owned = source.upload(&mut uploader, has_tree_floors).await?;
         blobs::record_blobs(client, source, owned, &mut uploader).await?;
         automations::lower_offsets(client, source, &waiting, observer).await?;
         uploader.activate().await?;

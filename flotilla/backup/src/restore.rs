@@ -20,6 +20,7 @@ mod signing_key;
 mod spaces;
 mod stages;
 mod tree_loads;
+mod tree_plan;
 
 pub use revisions::REVISIONS_ABOVE_MAX;
 
@@ -63,6 +64,8 @@ pub struct RestoreOptions {
     pub folder: BackupPath,
     /// The spaces to restore; none means the whole backup.
     pub spaces: Vec<String>,
+    /// The trees to restore, if `spaces` has only their space; none means all.
+    pub trees: Vec<String>,
     /// The name in the cluster of the only space in `spaces`.
     pub new_name: Option<String>,
     /// Whether the cluster, or the selected spaces, may hold keys.
@@ -73,6 +76,8 @@ pub struct RestoreOptions {
     pub without_files: bool,
     /// Revisions continue above this one too; at most [`REVISIONS_ABOVE_MAX`].
     pub revisions_above: Option<u64>,
+    /// The same for the revisions of trees.
+    pub tree_revisions_above: Option<u64>,
     /// The timeout for connecting and for one read or write of keys, including retries.
     pub timeout: Duration,
 }
@@ -173,7 +178,7 @@ async fn restore_until_last_step(
         &*context.observer,
     )?;
     let selection = selection.as_ref();
-    let id = match selection {
+    let mut id = match selection {
         Some(selection) => format!("{} {}", manifest.id, selection.options),
         None if options.without_files => format!("{} --without-files", manifest.id),
         None => manifest.id.clone(),
@@ -194,6 +199,13 @@ async fn restore_until_last_step(
     let mut contents = RestoreContents::read(&chain, &wanted, context.observer.clone()).await?;
     let client = rate_limits::connect_unlimited(context, options.timeout).await?;
     let pauses = PauseClient::connect(context, PauseReason::Restore, options.paused).await?;
+    // The level that has pauses also has the floors of trees.
+    id.push_str(&contents.tree_plan.select(&options.trees, pauses.is_supported)?);
+    if options.tree_revisions_above > options.revisions_above && !pauses.is_supported {
+        return Err(Error::Failed(
+            "--tree-revisions-above needs `flotilla upgrade finish`: pass --revisions-above".to_owned(),
+        ));
+    }
     contents.compare_with_cluster(&client).await?;
     let sealed = contents.sealed_signing_key.take();
     let restore_signing_key = async || match &recovery {
@@ -262,7 +274,7 @@ async fn restore_until_last_step(
     }
     pauses.pause(&contents.rules.names(), &review).await?;
     context.observer.note(&contents.rules.describe(pauses.is_supported));
-    revisions::raise_revisions(&chain[0], context, options.revisions_above).await?;
+    raise_floors(options, &chain[0], &mut contents, (&client, context)).await?;
     // The level that has pauses also exempts a restore from the rules of spaces.
     match pauses.is_supported {
         true => spaces.create_spaces(&wanted).await?,
@@ -281,8 +293,11 @@ async fn restore_until_last_step(
     if has_s3_keys && is_new && selection.is_none() && recovery.is_none() {
         signing_key::warn_of_invalid_s3_keys(sealed.is_some(), &*context.observer);
     }
-    rate_limits::restore_rate_limits(context, &chain[0], &wanted, selection.is_none()).await?;
-    spaces.apply_backup_rules(&wanted).await?;
+    // All trees share the limits of their space.
+    if options.trees.is_empty() {
+        rate_limits::restore_rate_limits(context, &chain[0], &wanted, selection.is_none()).await?;
+        spaces.apply_backup_rules(&wanted).await?;
+    }
     let has_tokens = retry_while_full(options.timeout, || {
         automations::resume_automations(&contents, (&client, &pauses), &run)
     })
@@ -290,6 +305,26 @@ async fn restore_until_last_step(
     let keys = if selection.is_some() || options.without_files { selected_keys } else { manifest.keys };
     restore.token_client = has_tokens.then_some(client);
     Ok(RestoreReport { manifest: manifest.clone(), keys, has_files: wants_files })
+}
+
+/// The backup's own cluster has never stopped counting, and single trees have their own floors. In both cases the shards keep
+/// their watches, unless the operator names a revision.
+async fn raise_floors(
+    options: &RestoreOptions,
+    backup: &StoredBackup,
+    contents: &mut RestoreContents,
+    (client, context): (&Client, &Context),
+) -> Result<(), Error> {
+    let (origin, plan) = (&backup.manifest.cluster_id, &mut contents.tree_plan);
+    plan.is_own_backup = origin.is_some() && *origin == fetch_cluster_id(context).await?;
+    let keeps_shards = plan.is_own_backup || plan.is_selective();
+    if options.revisions_above.is_some() || !keeps_shards {
+        revisions::raise_revisions(backup, context, options.revisions_above).await?;
+    }
+    match options.tree_revisions_above {
+        Some(revision) => plan.raise_existing(client, revision).await,
+        None => Ok(()),
+    }
 }
 
 /// The name and id of the backup's cluster, unless it is this one.
@@ -328,7 +363,10 @@ async fn write_contents(
         stages::restore_stages((chain, contents), (expect, &target.gap), run)
     })
     .await?;
-    retry_while_full(options.timeout, || tree_loads::restore_trees((chain, contents), client, run)).await?;
+    retry_while_full(options.timeout, || {
+        tree_loads::restore_trees((chain, contents), client, options.tree_revisions_above, run)
+    })
+    .await?;
     put_keys((chain, contents), client, (expect, &target.gap), (note, run), options.timeout).await
 }
 
@@ -365,6 +403,9 @@ async fn require_empty(
     spaces: &[SpaceJson],
     selection: Option<&SpaceSelection>,
 ) -> Result<(), Error> {
+    if contents.tree_plan.is_selective() {
+        return contents.tree_plan.require_empty(client).await;
+    }
     let is_selected = |space: &&SpaceJson| match selection {
         // Every cluster records its own logs and metrics. Files and topics show in the spaces that name their chunks.
         _ if contents.is_merged(&space.name) => false,
@@ -420,7 +461,7 @@ async fn put_keys(
         let Some(KeyOrSequenceValue::Key { value, stay, version }) = held else { continue };
         progress.advance(1);
         let Some((space, home)) = homes.get(&place.space) else { continue };
-        keys += 1;
+        keys += u64::from(contents.tree_plan.includes(&place.key));
         if space.handling != SpaceHandling::Ordinary
             || after.as_ref().is_some_and(|after| place <= *after)
             || contents.node_keys.is_node_key(&space.name, &place.key)

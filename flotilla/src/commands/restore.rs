@@ -42,7 +42,8 @@ Files and topics are restored together, and only into a cluster that has neither
 or --space flotilla-log restores only them. Persistent pub/sub topics also need --space pubsub, with them or afterwards.
 Logs and metrics come with them. They are added to the cluster's own, unless those have the same origin.
 
-A tree is replaced whole, and serves no client meanwhile. Its keys keep their revisions, and it continues far above them.
+A tree is replaced whole, and serves no client meanwhile. Its keys keep their revisions, and it continues above them.
+With --tree only that tree is restored. It must be missing or empty, unless --into-existing is given.
 
 The command lists the retention, lifecycle rules, schedules, jobs, alerts and tokens that return, and pauses them until it ends.
 With --paused they wait for `flotilla automation resume`, and so do rules that could delete the cluster's own data.
@@ -66,7 +67,8 @@ Exit codes:
 #[command(after_help = HELP)]
 #[command(after_long_help = "Examples:
   flotilla restore backups/monday
-  flotilla restore backups/monday --space billing --as billing-monday")]
+  flotilla restore backups/monday --space billing --as billing-monday
+  flotilla restore backups/monday --tree etcd --into-existing")]
 pub(crate) struct RestoreArgs {
     /// The backup's folder, or s3://BUCKET/PATH
     folder: PathBuf,
@@ -76,7 +78,10 @@ pub(crate) struct RestoreArgs {
     /// Restore that space under this name
     #[arg(long = "as", value_name = "NAME", requires = "space")]
     new_name: Option<String>,
-    /// Allow restoring into a non-empty cluster or, with --space, a non-empty space
+    /// Restore only this tree; may be repeated
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["space", "new_name", "without_files"])]
+    tree: Vec<String>,
+    /// Allow restoring into a non-empty cluster, space or tree
     #[arg(long)]
     into_existing: bool,
     /// Keep the backup's retention, schedules, tokens and other automations paused afterwards, as for a drill
@@ -94,6 +99,9 @@ pub(crate) struct RestoreArgs {
     /// Continue above this revision or fencing token too; needed only if an earlier restore ran with a clock ahead of this one
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(..=REVISIONS_ABOVE_MAX))]
     revisions_above: Option<u64>,
+    /// The same for trees, in place of --revisions-above, which would give their revisions as many digits as a fencing token
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(..=REVISIONS_ABOVE_MAX))]
+    tree_revisions_above: Option<u64>,
     #[command(flatten)]
     storage: StorageArgs,
     #[command(flatten)]
@@ -122,12 +130,14 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
     let writing = async {
         let options = RestoreOptions {
             folder: interruptible(folder).map_err(from_failure)?,
-            spaces: args.space,
+            spaces: if args.tree.is_empty() { args.space } else { vec![client::tree::SPACE.to_owned()] },
+            trees: args.tree,
             new_name: args.new_name,
             into_existing: args.into_existing,
             paused: args.paused,
             without_files: args.without_files,
             revisions_above: args.revisions_above,
+            tree_revisions_above: args.tree_revisions_above.or(args.revisions_above),
             timeout: args.timeout,
         };
         restore.write_data(&context, &options, &load_key).await

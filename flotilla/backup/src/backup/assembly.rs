@@ -9,6 +9,7 @@ use crate::format::inventory::BackupInventory;
 use crate::format::manifest::{StoredBackup, merge_chain};
 use crate::format::merge::{EntryMerger, PeekableEntries, SortedEntrySource};
 use crate::format::parts::{BackupPartReader, BackupPartWriter, PartChecksum};
+use crate::format::tree_history::TreeHistoryFilter;
 use crate::kinds::{find_space_id, is_bulk_space};
 use crate::observer::Observer;
 use crate::store::path::BackupPath;
@@ -53,6 +54,8 @@ struct ClusterSnapshotEntryIter<'a> {
     spaces: &'a GroupKnownSpaces,
     /// The id of the chunk space, and what decides which of its keys are included; `None` includes all.
     blob_records: Option<(u32, &'a BackupInventory)>,
+    tree_space: Option<u32>,
+    tree_history: TreeHistoryFilter,
     /// The position at which the search for the next entry starts.
     at: (KeyOrSequenceKind, usize),
     total: ClusterDataTotals,
@@ -65,6 +68,7 @@ impl<'a> ClusterSnapshotEntryIter<'a> {
     /// If the temporary files cannot be read.
     fn new(copied: &'a mut ClusterSnapshot, inventory: Option<&'a BackupInventory>) -> Result<Self, Error> {
         let blob_records = find_space_id(&copied.moment.listed, chunks::SPACE).zip(inventory);
+        let tree_space = find_space_id(&copied.moment.listed, trees::SPACE);
         let needed = copied.moment.listed.iter().filter(|space| BackupInventory::needs_space(&space.name));
         let needed = Vec::from_iter(needed.map(|space| space.id));
         let ClusterSnapshot { groups, moment: BackupClusterMetadata { owners, taken_ms, spaces, .. } } =
@@ -85,6 +89,8 @@ impl<'a> ClusterSnapshotEntryIter<'a> {
             taken_ms: *taken_ms,
             spaces,
             blob_records,
+            tree_space,
+            tree_history: TreeHistoryFilter::default(),
             at: (KeyOrSequenceKind::Key, 0),
             total: ClusterDataTotals::default(),
         })
@@ -109,6 +115,9 @@ impl<'a> ClusterSnapshotEntryIter<'a> {
     ) -> Result<Option<BackupEntryOrTombstone<KeyOrSequenceValue>>, Error> {
         let Some(owner) = self.owners[shard as usize] else { return Ok(None) };
         while let Some((place, (version, value))) = next_in_shard(&mut self.groups[owner].keys, shard)? {
+            if Some(place.space) == self.tree_space && self.tree_history.is_history(&place.key) {
+                continue;
+            }
             let group = &mut self.groups[owner];
             let time_ms = group.time_ms;
             let stay = match group.stays.seek_and_take(&place)? {

@@ -27,6 +27,7 @@ use operations::BackupStep;
 use proto::{Epoch, GroupId, GroupKnownSpaces, NodeId, ShardId, ShardSet, ShardState};
 use raftstore::{SystemClock, WallClockSource};
 use service_host::RESTORE_SPACE;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -57,6 +58,19 @@ impl ClusterSnapshot {
     /// The highest revision or lease id in the data.
     pub(crate) fn highest_revision(&self) -> u64 {
         self.groups.iter().map(|group| group.highest_revision).max().unwrap_or(0)
+    }
+
+    /// The revision of each tree, by name, at the group that served it.
+    pub(crate) fn tree_revisions(&self) -> BTreeMap<String, u64> {
+        let mut revisions = BTreeMap::new();
+        for (index, group) in self.groups.iter().enumerate() {
+            for ((shard, name), revision) in &group.tree_revisions {
+                if self.moment.owners.get(shard.0 as usize) == Some(&Some(index)) {
+                    revisions.insert(name.clone(), *revision);
+                }
+            }
+        }
+        revisions
     }
 
     /// The revision of each shard that is served. One that is frozen for a move may have counted on in a lost group.

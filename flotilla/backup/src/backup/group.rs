@@ -8,7 +8,9 @@ use crate::random_id::random_u64;
 use bytes::Bytes;
 use client::Client;
 use key_files::backup_entry::{EntrySortKey, KeyOrSequenceKind};
-use kvserver::machine::{BackupRecord, KeyExpiry, backup_records, highest_revision, shard_revisions};
+use kvserver::machine::{
+    BackupRecord, KeyExpiry, backup_records, highest_revision, shard_revisions, tree_revisions,
+};
 use kvserver::service::{BACKUP_PIECE_BYTES_MAX, ReplicaBackupReply};
 use operations::{BackupRequest, BackupStep};
 use proto::{
@@ -36,6 +38,8 @@ pub(crate) struct PartialGroupSnapshot {
     pub(crate) shards: BTreeMap<ShardId, ShardState>,
     /// Empty if a node of level 4 sent the copy.
     pub(crate) revisions: BTreeMap<ShardId, Revision>,
+    /// By shard and name.
+    pub(crate) tree_revisions: BTreeMap<(ShardId, String), u64>,
     /// The names in the keys that look like the root of an incomplete tree. A copy does not say which space is that of the trees.
     pub(crate) incomplete_roots: BTreeMap<EntrySortKey, String>,
     /// Versions and values.
@@ -67,6 +71,7 @@ impl PartialGroupSnapshot {
             spaces: GroupKnownSpaces::default(),
             shards: BTreeMap::new(),
             revisions: BTreeMap::new(),
+            tree_revisions: BTreeMap::new(),
             incomplete_roots: BTreeMap::new(),
             keys: EntrySpool::new(folder)?,
             stays: EntrySpool::new(folder)?,
@@ -83,6 +88,9 @@ impl PartialGroupSnapshot {
         let unread = |why| Error::Failed(format!("the nodes run another build than this one: {why}"));
         self.highest_revision = self.highest_revision.max(highest_revision(piece).map_err(unread)?.0);
         self.revisions.extend(shard_revisions(piece).map_err(|error| unread(error.0))?);
+        for (shard, name, revision) in tree_revisions(piece).map_err(|error| unread(error.0))? {
+            self.tree_revisions.insert((shard, name), revision);
+        }
         for record in backup_records(piece).map_err(unread)? {
             let place = |kind, shard: ShardId, space: proto::SpaceId, key: &[u8]| EntrySortKey {
                 kind,

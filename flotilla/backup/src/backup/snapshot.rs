@@ -40,7 +40,7 @@ pub(crate) async fn write_snapshot(
     let (ClusterDataTotals { keys, bytes }, parts) =
         write_entries_and_tombstones((&mut copied, &inventory), earlier, folder, step).await?;
     drop(progress);
-    let highest_revision = copied.highest_revision();
+    let (highest_revision, tree_revisions) = (copied.highest_revision(), copied.tree_revisions());
     let group_times_ms = Vec::from_iter(copied.groups.iter().map(|group| group.time_ms));
     let last_writes_ms = by_first_shard(&copied.moment.owners, &group_times_ms);
     // Frees the disk space of the groups' copies.
@@ -67,6 +67,7 @@ pub(crate) async fn write_snapshot(
         missing_trees: inventory.incomplete_trees,
         id: format!("{:016x}{:016x}", random_u64(), random_u64()),
         highest_revision,
+        tree_revisions,
         taken_ms,
         last_writes_ms,
         taken: format_utc(taken_ms, "%Y-%m-%dT%H:%M:%SZ")?,

@@ -17,6 +17,7 @@ use crate::kinds::names_blobs;
 use crate::store::encryption::EncryptionHeader;
 use crate::store::path::{BackupPath, MANIFEST};
 use crate::store::stream::{BackupFileReader, is_file_intact};
+use kvserver::machine::tree_revision_floor;
 use kvserver::service::{RateLimitsJson, SpaceJson};
 use proto::{SHARDS_MAX, ShardId, ShardSet};
 use serde::{Deserialize, Serialize};
@@ -26,6 +27,7 @@ use std::io;
 use std::num::NonZeroU64;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
+use trees::floor::SHORT_REVISION_LIMIT;
 
 pub(crate) const SEALED_MANIFEST: &str = "manifest.sealed";
 pub(crate) const SUMS: &str = "SHA256SUMS";
@@ -62,6 +64,9 @@ pub struct BackupManifest {
     /// Each shard's revision, where it is known; empty in backups of level 4.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) shard_revisions: Vec<Option<u64>>,
+    /// Each tree's revision, by name; empty in backups of earlier releases.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) tree_revisions: BTreeMap<String, u64>,
     /// The cluster's shard count.
     pub(crate) shards: u32,
     /// The time of the snapshot, in milliseconds since 1970.
@@ -197,9 +202,20 @@ impl BackupManifest {
             damage: self.damage.clone().map(|damage| BackupDamage { names: Vec::new(), ..damage }),
             missing_trees: vec!["(encrypted)".to_owned(); self.missing_trees.len()],
             rate_limits: RateLimitsJson::default(),
+            tree_revisions: BTreeMap::new(),
             encryption: Some(header),
             ..self.clone()
         }
+    }
+
+    /// A revision that the tree `name` cannot have reached by `now_ms`. A tree with 15 digits follows the shards, and so does one
+    /// whose revision is unknown: its keys may all be older than its last jump.
+    pub(crate) fn tree_floor(&self, name: &str, now_ms: u64) -> u64 {
+        let known = match self.tree_revisions.get(name).copied() {
+            Some(known) if known < SHORT_REVISION_LIMIT => known,
+            known => known.unwrap_or(0).max(self.highest_revision),
+        };
+        tree_revision_floor(known, self.taken_ms, now_ms)
     }
 
     /// Whether it names a cluster other than `cluster_id`.

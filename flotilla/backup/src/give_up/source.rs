@@ -26,6 +26,7 @@ use service_host::chunks::{self, Blob};
 use service_host::{CentralKey, ConsumerOffsets, LostShards, PartitionEnds};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::task::coop::consume_budget;
+use trees::layout::TreeRoot;
 
 /// See the module.
 pub(super) struct ShardSource {
@@ -123,13 +124,18 @@ impl ShardSource {
     }
 
     /// Uploads all but the records of blobs, and returns the blobs that the keys own.
-    pub(super) async fn upload(&self, uploader: &mut ShardUploader) -> Result<BTreeSet<Blob>, Error> {
+    pub(super) async fn upload(
+        &self,
+        uploader: &mut ShardUploader,
+        has_tree_floors: bool,
+    ) -> Result<BTreeSet<Blob>, Error> {
         let (lost, mut owned) = (uploader.waiting().clone(), BTreeSet::new());
         let rewrites = self
             .central_keys(&lost)
             .into_iter()
             .filter_map(|(space, it)| Some((space, it.key, it.rewrite?, None)));
         let mut rewrites = Vec::from_iter(rewrites);
+        let tree_space = self.space_id(trees::SPACE).filter(|_| has_tree_floors);
         let upload = async |name, place: EntrySortKey, content| {
             let (space, key) = (SpaceId(place.space), place.key);
             let (value, version, expiry) = match content {
@@ -141,6 +147,12 @@ impl ShardSource {
             if let Some((.., old)) = rewrites.iter_mut().find(|it| it.0 == space && it.1.as_bytes() == key) {
                 *old = Some(value);
                 return Ok(());
+            }
+            if Some(space) == tree_space
+                && let Some((root, backup)) = TreeRoot::parse(&key).zip(self.backup())
+            {
+                let floor = backup.manifest.tree_floor(root.name(), SystemClock.now_ms());
+                uploader.add(RecreatedEntry::tree_floor(space, key.clone(), floor)).await?;
             }
             owned.extend(owned_blobs(name, &key, &value)?);
             uploader.add(RecreatedEntry::key(space, key, value, version, self.ttl_ms(expiry))).await

@@ -3,6 +3,7 @@
 use super::checkpoint::PutGuard;
 use super::clock::BackupMoment;
 use super::node_keys::NodeKeyFilter;
+use super::tree_plan::TreeLoadPlan;
 use crate::automation::rules::RestoredRules;
 use crate::automation::tokens::{BackupTokens, needs_scopes_level};
 use crate::error::Error;
@@ -53,6 +54,7 @@ pub(super) struct RestoreContents {
     pub(super) node_keys: NodeKeyFilter,
     pub(super) rules: RestoredRules,
     pub(super) tokens: BackupTokens,
+    pub(super) tree_plan: TreeLoadPlan,
     pub(super) observer: Arc<dyn Observer>,
     plans: Vec<Box<dyn RestorePlan>>,
     /// The spaces whose tokens or applications need [`FormatLevel::TOKEN_SCOPES`]. No plan covers these.
@@ -84,11 +86,14 @@ impl RestoreContents {
             .collect_map();
         let (mut stages, mut has_files, mut needs_empty_bulk_spaces) = (BTreeSet::new(), false, false);
         let (mut rules, mut tokens) = (RestoredRules::new(), BackupTokens::default());
-        let mut scoped_spaces = BTreeSet::new();
+        let (mut scoped_spaces, mut tree_plan) = (BTreeSet::new(), TreeLoadPlan::default());
         let visit = |space: &SpaceJson, key: &[u8], value: &[u8]| {
             let restored = spaces.get(&space.id);
             let name = restored.map_or(&space.name, |it| &it.name);
             plans.iter_mut().for_each(|plan| plan.collect(name, restored.is_some(), key, value));
+            if space.name == trees::SPACE {
+                tree_plan.collect(key, value);
+            }
             let Some(space) = restored.filter(|it| !node_keys.is_node_key(&it.name, key)) else { return };
             let (is_staged, names_blobs) =
                 (space.handling == SpaceHandling::Staged, names_blobs(&space.name));
@@ -127,6 +132,7 @@ impl RestoreContents {
             node_keys,
             rules,
             tokens,
+            tree_plan,
             observer,
             plans,
             scoped_spaces,

@@ -2,7 +2,7 @@
 //!
 //! This must precede restoring keys: otherwise a restored value could get the ETag that another one had.
 
-use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT, fetch_cluster_id};
+use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT};
 use crate::cluster::connector::{AdminCall, Context};
 use crate::error::Error;
 use crate::format::manifest::StoredBackup;
@@ -13,8 +13,7 @@ use serde_json::json;
 /// The highest revision that a restore can be asked to continue above.
 pub const REVISIONS_ABOVE_MAX: u64 = 6 << 50;
 
-/// Raises all shards above the backup's cluster and `above`. The backup's own cluster has never stopped counting, so it keeps its
-/// watches unless `above` is given. A repetition only raises the shards further.
+/// Raises all shards above the backup's cluster and `above`. A repetition only raises the shards further.
 ///
 /// # Errors
 /// If a shard cannot be raised.
@@ -24,12 +23,6 @@ pub(super) async fn raise_revisions(
     above: Option<u64>,
 ) -> Result<(), Error> {
     let manifest = &backup.manifest;
-    if above.is_none()
-        && manifest.cluster_id.is_some()
-        && manifest.cluster_id == fetch_cluster_id(context).await?
-    {
-        return Ok(());
-    }
     let now_ms = SystemClock.now_ms();
     if now_ms < manifest.taken_ms && above.is_none() {
         context.observer.warn(&format!(

@@ -8,7 +8,7 @@ use super::contents::RestoreContents;
 use crate::error::Error;
 use crate::format::manifest::{StoredBackup, merge_chain};
 use crate::format::merge::SortedEntrySource;
-use crate::observer::Observer;
+use crate::format::tree_history::TreeHistoryFilter;
 use bytes::Bytes;
 use client::Client;
 use client::tree::{Tree, TreeError, TreeLoader, TreeRefusal};
@@ -22,34 +22,39 @@ struct TreeRestore {
     tree: Tree,
     loader: TreeLoader,
     retention_ms: u64,
-    /// Further versions of this key are older.
-    last_key: Bytes,
 }
 
+/// The trees continue `above` this revision too.
 pub(super) async fn restore_trees(
     (chain, contents): (&[StoredBackup], &RestoreContents),
     client: &Client,
+    above: Option<u64>,
     run: &RestoreOwnershipClaim,
 ) -> Result<(), Error> {
     let Some(space) = contents.tree_space() else { return Ok(()) };
     let (mut entries, mut current) = (merge_chain(chain)?, None::<TreeRestore>);
+    // Backups of earlier releases have the history.
+    let mut history = TreeHistoryFilter::default();
     while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
         consume_budget().await;
         let Some(KeyOrSequenceValue::Key { value, .. }) = held.filter(|_| place.space == space) else {
             continue;
         };
+        if !contents.tree_plan.includes(&place.key) || history.is_history(&place.key) {
+            continue;
+        }
         let Some((root, rest)) = TreeRoot::split(&place.key) else {
             return Err(foreign_key_error(&place.key));
         };
         if rest.is_empty() {
-            finish(current.take()).await?;
+            finish(current.take(), (chain, contents), above).await?;
             let record = RootRecord::decode(&value).ok_or_else(|| foreign_key_error(&place.key))?;
-            current = begin(client.tree(root.name())?, record, run, &*contents.observer).await?;
+            current = begin(client.tree(root.name())?, record, run, contents).await?;
         } else if let Some(current) = current.as_mut().filter(|it| it.tree.routing_key() == root.key()) {
             current.add_record(root, &place.key, value).await?;
         }
     }
-    finish(current).await
+    finish(current, (chain, contents), above).await
 }
 
 /// `None` if the tree is left as it is.
@@ -57,10 +62,10 @@ async fn begin(
     tree: Tree,
     record: RootRecord,
     run: &RestoreOwnershipClaim,
-    observer: &dyn Observer,
+    contents: &RestoreContents,
 ) -> Result<Option<TreeRestore>, Error> {
     if !record.is_complete {
-        observer.warn(&format!(
+        contents.observer.warn(&format!(
             "the tree {} is left out: the backup was taken while it was imported or deleted",
             tree.name()
         ));
@@ -72,21 +77,24 @@ async fn begin(
         .unwrap_or_else(|| raftstore::random().random_range(1..u64::MAX));
     // This also fails if another run has taken over.
     run.save_count(RestoreCounter::TreeLoadId, load).await?;
+    // A tree that has a floor records its last revision there when it is cleared.
+    contents.tree_plan.raise_floor(&tree, 0).await?;
     match tree.begin_load(load, true).await {
         Err(TreeError::Refused(TreeRefusal::Loaded)) => Ok(None),
-        loader => Ok(Some(TreeRestore {
-            loader: loader?,
-            tree,
-            retention_ms: record.retention_ms,
-            last_key: Bytes::new(),
-        })),
+        loader => Ok(Some(TreeRestore { loader: loader?, tree, retention_ms: record.retention_ms })),
     }
 }
 
-/// The load's incarnation exceeds its shard's revision. That is above the replaced tree's, and was raised above any other cluster's.
-async fn finish(restore: Option<TreeRestore>) -> Result<(), Error> {
-    let Some(TreeRestore { tree, loader, retention_ms, .. }) = restore else { return Ok(()) };
-    loader.finish(tree.state().await?.incarnation + 1, Some(retention_ms)).await?;
+async fn finish(
+    restore: Option<TreeRestore>,
+    (chain, contents): (&[StoredBackup], &RestoreContents),
+    above: Option<u64>,
+) -> Result<(), Error> {
+    let Some(TreeRestore { tree, mut loader, retention_ms }) = restore else { return Ok(()) };
+    // This fails if another load has taken over, whose tree must not be raised.
+    loader.flush().await?;
+    let revision = contents.tree_plan.first_revision(&tree, &chain[0].manifest, above).await?;
+    loader.finish(revision, Some(retention_ms)).await?;
     Ok(())
 }
 
@@ -100,16 +108,13 @@ impl TreeRestore {
         if let Some((lease, ttl_ms)) = root.parse_lease(record, &value) {
             return self.loader.add_lease(lease, ttl_ms).await;
         }
-        let Some(version) = root.parse_version(record).filter(|it| *it.key() != self.last_key) else {
+        let Some(version) = root.parse_version(record) else {
             return Ok(());
         };
-        self.last_key = version.key().into_owned().into();
-        if version.is_deletion() {
-            Ok(())
-        } else {
-            let attributes = Bytes::copy_from_slice(version.attributes());
-            self.loader.add_key(self.last_key.clone(), value.into(), version.counters(), attributes).await
-        }
+        let attributes = Bytes::copy_from_slice(version.attributes());
+        self.loader
+            .add_key(version.key().into_owned().into(), value.into(), version.counters(), attributes)
+            .await
     }
 }
 
