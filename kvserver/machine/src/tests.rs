@@ -15,6 +15,7 @@ mod spaces;
 mod state_hash;
 mod tiering;
 mod transactions;
+mod tree_floors;
 mod tree_listing;
 mod tree_store;
 mod writes;

@@ -71,6 +71,44 @@ async fn a_restore_compacts_every_watch() {
     assert_eq!(watch.revisions_through(written).await, [written]);
 }
 
+/// A backup has only current versions. One tree is restored from it, in place or elsewhere, while the other goes on untouched.
+/// Revisions keep within 14 digits, also when all shards are raised.
+#[tokio::test(flavor = "multi_thread")]
+async fn one_tree_is_restored_alone() {
+    let ((origin, node), (foreign, foreign_node)) =
+        (EtcdCluster::start_one().await, EtcdCluster::start_one().await);
+    for (key, value) in [("k", "old"), ("k", "saved"), ("deleted", "v")] {
+        node.put(key, value).await;
+    }
+    node.call("kv/deleterange", json!({"key": "deleted"})).await;
+    let other_tree =
+        async |etcd: &EtcdCluster| etcd.cluster.patient_client().await.tree("other").expect("a valid name");
+    other_tree(&origin).await.put("k", "saved").await.expect("a put");
+    let backup = origin.cluster.path("backup");
+    origin.cluster.cli().text(&format!("backup {backup}")).await;
+    let mut last = 0;
+    for (etcd, node) in [(&origin, &node), (&foreign, &foreign_node)] {
+        last = node.put("k", "lost").await.max(last);
+        let (cli, other) = (etcd.cluster.cli(), other_tree(etcd).await);
+        let kept = other.put("k", "kept").await.expect("a put");
+        cli.expect(1, &format!("restore {backup} --tree etcd")).await;
+        cli.expect(1, &format!("restore {backup} --tree unknown")).await;
+        let summary = cli.text(&format!("restore {backup} --tree etcd --into-existing --yes")).await;
+        assert!(summary.starts_with("2 keys"), "the root and one version: {summary}");
+        let restored = node.read_all().await;
+        assert_eq!(column(&restored["kvs"], "value"), [&json!("saved")]);
+        assert!(last < revision(&restored) && revision(&restored) < 100_000_000_000_000, "{restored}");
+        assert_eq!(other.put("k", "next").await.expect("a put"), kept + 1);
+        last = revision(&restored);
+    }
+    foreign
+        .cluster
+        .cli()
+        .text(&format!("restore {backup} --space flotilla-trees --into-existing --yes"))
+        .await;
+    assert!((last + 1..100_000_000_000_000).contains(&foreign_node.put("k", "new").await));
+}
+
 /// A backup that meets an import waits for its end, and has the tree.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_waits_for_an_import() {
