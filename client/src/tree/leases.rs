@@ -34,7 +34,7 @@ impl Tree {
     #[doc(hidden)]
     pub async fn leases_from(&self, first: i64, limit: usize) -> Result<Vec<(i64, u64)>, TreeError> {
         let root = self.root();
-        let range = page_range(&root.lease_prefix(), root.lease_key(first), limit);
+        let range = Range { start: root.lease_key(first).into(), ..Range::prefix(root.lease_prefix()) };
         let records = self.client.scan(range).collect(limit).await?;
         Ok(records.iter().filter_map(|it| root.parse_lease(&it.key, &it.value)).collect())
     }
@@ -48,7 +48,8 @@ impl Tree {
         limit: usize,
     ) -> Result<Vec<Bytes>, TreeError> {
         let prefix = self.root().attachment_key(lease, &[]);
-        let range = page_range(&prefix, self.root().attachment_key(lease, first), limit);
+        let range =
+            Range { start: self.root().attachment_key(lease, first).into(), ..Range::prefix(&prefix) };
         let records = self.client.scan(range).collect(limit).await?;
         Ok(records.iter().map(|record| record.key.slice(prefix.len()..)).collect())
     }
@@ -79,9 +80,4 @@ impl Tree {
         }
         Ok(Vec::from_iter(prefixes))
     }
-}
-
-fn page_range(prefix: &[u8], start: Vec<u8>, limit: usize) -> Range {
-    let page_records = limit.clamp(1, crate::PAGE_RECORDS as usize) as u32;
-    Range { start: start.into(), page_records, ..Range::prefix(prefix) }
 }
