@@ -3,6 +3,7 @@
 //! Any failure of the cluster closes it. That is ZooKeeper's one way to say that a write may or may not have taken effect, and makes
 //! the client try another node. There it resumes its session, which fences whatever is still under way here.
 
+mod pipeline;
 mod read_kinds;
 mod reads;
 mod set_watches;
@@ -19,7 +20,8 @@ use crate::socket::FramedSocket;
 use crate::watches::WatchSet;
 use access::MemoryAccount;
 use futures_util::FutureExt;
-use read_kinds::is_read;
+use pipeline::{BURST_GAP, is_batchable};
+use read_kinds::{is_linearizable, is_read};
 use service_host::{Connection, ConnectionAuth, Failure};
 use set_watches::WatchRestorer;
 use std::collections::VecDeque;
@@ -28,7 +30,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use trees::znodes::{BATCH_REQUESTS_MAX, Credentials};
 use zookeeper_wire::{ConnectRequest, ErrorCode, Request, Response};
 
@@ -47,6 +49,8 @@ struct ClientConnection<'a> {
     response_memory: MemoryAccount,
     /// The most writes in the next command.
     write_batch_max: usize,
+    /// How long the next batch of writes may wait for more requests.
+    linger: Duration,
     peer: SocketAddr,
     /// The opcodes and errors of the requests that the current step has answered, which are the first of the queue.
     answered: Vec<(i32, Option<ErrorCode>)>,
@@ -85,6 +89,7 @@ pub(crate) async fn serve(
         link: SessionLink::new(socket, session, &endpoint.tree),
         response_memory,
         write_batch_max: BATCH_REQUESTS_MAX,
+        linger: Duration::ZERO,
         peer,
         answered: Vec::new(),
     };
@@ -137,6 +142,15 @@ async fn pass_rate_limit(
     Ok(requests.len())
 }
 
+/// The first requests, as far as they can be in one batch.
+fn batchable(queue: &[QueuedRequest]) -> impl Iterator<Item = &Request> {
+    queue.iter().map_while(|it| it.request.as_ref().filter(|request| is_batchable(request)))
+}
+
+fn has_writes(queue: &[QueuedRequest]) -> bool {
+    batchable(queue).any(is_write)
+}
+
 impl ClientConnection<'_> {
     /// Answers the next request of the queue, after the events up to `revision`.
     async fn reply(
@@ -151,15 +165,23 @@ impl ClientConnection<'_> {
 
     /// Sends the events up to a revision, or all that are known.
     async fn deliver_events(&mut self, through: Option<u64>) -> Result<(), Failure> {
+        if self.link.socket.is_client_gone() {
+            return Ok(());
+        }
         self.watches.deliver(through, &mut self.link, &self.credentials).await
     }
 
     async fn run(&mut self) -> Result<(), Failure> {
         // The first `permitted` requests of the queue have passed the rate limits.
-        let (mut queue, mut permitted, mut heard) = (VecDeque::new(), 0, Instant::now());
+        let (mut queue, mut permitted, mut heard) = (VecDeque::<QueuedRequest>::new(), 0, Instant::now());
         let mut silence = pin!(sleep_until(heard + self.link.session.timeout()));
         loop {
+            let is_new_burst = queue.is_empty();
             self.decode_requests(&mut queue)?;
+            if is_new_burst && has_writes(queue.make_contiguous()) && self.auth.is_good() {
+                self.read_burst(queue.iter().map(|it| it.frame_bytes).sum()).await?;
+                self.decode_requests(&mut queue)?;
+            }
             self.link.socket.statistics.set_levels(queue.len(), self.watches.len());
             self.link.has_queued_ping = queue.iter().any(|it| matches!(it.request, Some(Request::Ping {})));
             if queue.is_empty() {
@@ -203,6 +225,19 @@ impl ClientConnection<'_> {
         }
     }
 
+    /// Reads the requests behind the first `taken_bytes` of a burst, so that they share one commit.
+    async fn read_burst(&mut self, taken_bytes: usize) -> Result<(), Failure> {
+        self.link.socket.read_burst(taken_bytes)?;
+        let began = Instant::now();
+        while began.elapsed() + BURST_GAP < self.linger {
+            sleep(BURST_GAP).await;
+            if self.link.socket.read_burst(taken_bytes)? == 0 {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     /// A bad frame closes the connection only after those before it are answered, one of which may be the client's token.
     fn decode_requests(&mut self, queue: &mut VecDeque<QueuedRequest>) -> Result<(), Failure> {
         let is_admitted = self.auth.is_good();
@@ -228,6 +263,12 @@ impl ClientConnection<'_> {
     async fn answer_next(&mut self, queue: &[QueuedRequest]) -> Result<bool, Failure> {
         let (first, is_admitted) = (&queue[0], self.auth.is_good());
         if is_admitted {
+            // Reads that this node can answer alone do not wait for the writes behind them.
+            let needs_leader = first.request.as_ref().is_some_and(|it| is_write(it) || is_linearizable(it))
+                || self.link.session.is_renewal_due();
+            if needs_leader && has_writes(queue) {
+                return self.answer_writes(queue).await.map(|()| true);
+            }
             self.link.keep_alive().await?;
         }
         let result = match &first.request {
@@ -236,6 +277,9 @@ impl ClientConnection<'_> {
             }
             Some(Request::CloseSession {}) => {
                 Box::pin(self.link.session.close(&self.endpoint.tree)).await?;
+                if is_admitted {
+                    self.deliver_events(Some(self.link.session.floor)).await?;
+                }
                 return self
                     .send_reply(first, self.link.session.floor, Ok(Response::Empty))
                     .await
@@ -263,8 +307,9 @@ impl ClientConnection<'_> {
                     .await
                     .map(|()| true);
             }
-            Some(request) if is_write(request) => return self.answer_writes(queue).await.map(|()| true),
-            Some(request) if is_read(request) => return self.answer_reads(queue).await.map(|()| true),
+            Some(request) if is_read(request) => {
+                return self.answer_reads(queue, &mut []).await.map(|()| true);
+            }
             Some(Request::WhoAmI {}) => Ok(self.identities()),
             Some(Request::Reconfig { .. }) => Err(ErrorCode::RECONFIG_DISABLED),
             Some(Request::Multi { .. } | Request::MultiRead { .. }) | None => {

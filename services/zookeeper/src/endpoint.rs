@@ -14,8 +14,10 @@ use access::{MemoryAccount, MemoryClass};
 use client::Consistency;
 use client::tree::{Tree, TreeCommand, TreeError, TreeRefusal, TreeState};
 use parking_lot::Mutex;
+use proto::FormatLevel;
 use service_host::{Failure, Host, SharedReads};
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tree_watches::WatchMetrics;
 
@@ -49,6 +51,8 @@ pub(crate) struct ZooKeeperEndpoint {
     pub(crate) super_digest: Option<String>,
     pub(crate) request_memory: MemoryAccount,
     pub(crate) response_memory: MemoryAccount,
+    /// It stays set, because the format level never falls.
+    runs_whole_batches: AtomicBool,
     timeout_ms_min: u32,
     timeout_ms_max: u32,
 }
@@ -79,6 +83,7 @@ impl ZooKeeperEndpoint {
             super_digest: host.custom_setting::<SuperDigest>(&SUPER_DIGEST).0,
             request_memory: host.memory().account("zookeeper requests", MemoryClass::Write),
             response_memory: host.memory().account("zookeeper responses", MemoryClass::Read),
+            runs_whole_batches: AtomicBool::new(false),
             timeout_ms_min: host.custom_setting::<SessionTimeout>(&SESSION_TIMEOUT_MS_MIN).0,
             timeout_ms_max: host.custom_setting::<SessionTimeout>(&SESSION_TIMEOUT_MS_MAX).0,
         }
@@ -108,13 +113,27 @@ impl ZooKeeperEndpoint {
         is_linearizable: bool,
     ) -> Result<ZnodeBatch, TreeError> {
         if !is_linearizable {
-            match read_znodes(&self.stale_tree, lookups, required).await {
-                Ok(read) if floor.admits(&read.0) => return Ok(read),
-                Ok(_) | Err(TreeError::Refused(TreeRefusal::NoTree | TreeRefusal::NotServing)) => {}
-                Err(error) => return Err(error),
+            for has_caught_up in [false, true] {
+                match read_znodes(&self.stale_tree, lookups, required).await {
+                    Ok(read) if floor.admits(&read.0) => return Ok(read),
+                    Ok(_) if !has_caught_up => {}
+                    Ok(_) | Err(TreeError::Refused(TreeRefusal::NoTree | TreeRefusal::NotServing)) => break,
+                    Err(error) => return Err(error),
+                }
+                Box::pin(self.stale_tree.catch_up(&|state| floor.admits(state))).await?;
             }
         }
         Box::pin(read_znodes(&self.tree, lookups, required)).await
+    }
+
+    /// Whether the cluster has reached [`FormatLevel::WHOLE_ZNODE_BATCHES`].
+    pub(crate) fn runs_whole_batches(&self) -> bool {
+        if !self.runs_whole_batches.load(Ordering::Relaxed) {
+            let level = self.host.chunks().ok().and_then(|chunks| chunks.format_level().ok());
+            self.runs_whole_batches
+                .fetch_or(level >= Some(FormatLevel::WHOLE_ZNODE_BATCHES), Ordering::Relaxed);
+        }
+        self.runs_whole_batches.load(Ordering::Relaxed)
     }
 
     /// Why the connection of `peer` closes after a failed read of the past.

@@ -4,6 +4,7 @@
 use crate::event_log::{EventLog, EventPage};
 use crate::watch_table::{ConnectionSlot, WatchTable};
 use crate::znode_reader::pause_if_overloaded;
+use client::Consistency;
 use client::tree::{
     ChangeCursor, ChangeDetail, ChangePage, KeyRange, Tree, TreeError, TreeRefusal, TreeState,
 };
@@ -11,6 +12,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Notify;
 use tree_watches::{FeedPosition, FeedSink, WatchMetrics, run_feed};
 
@@ -22,6 +24,9 @@ pub(crate) struct EventHub {
     pub(crate) metrics: WatchMetrics,
     pub(crate) activated: Notify,
     tree: Tree,
+    /// The highest revision that a reply has asked for since the last local read began.
+    requested_revision: AtomicU64,
+    revision_requested: Notify,
     /// Held during a read of the history, whose result the next in line probably needs too.
     history_turn: tokio::sync::Mutex<()>,
 }
@@ -58,12 +63,51 @@ impl EventHub {
             metrics,
             activated: Notify::new(),
             tree,
+            requested_revision: AtomicU64::new(0),
+            revision_requested: Notify::new(),
             history_turn: Default::default(),
         }
     }
 
     pub(crate) async fn run_feed(&self) {
-        Box::pin(run_feed(&self.tree, ChangeDetail::Key, self, &self.activated)).await;
+        let confirmed = Box::pin(run_feed(&self.tree, ChangeDetail::Key, self, &self.activated));
+        tokio::join!(confirmed, Box::pin(self.run_local_reads()));
+    }
+
+    /// Moves the feed to `revision` from this node's replica, so that a reply need not wait for the leader.
+    pub(crate) fn request_revision(&self, revision: u64) {
+        self.requested_revision.fetch_max(revision, Ordering::Relaxed);
+        self.revision_requested.notify_one();
+    }
+
+    /// Whatever these reads miss, the feed's own ones get. Only those skip changes, or report an outage.
+    async fn run_local_reads(&self) {
+        let replica = self.tree.with_consistency(Consistency::Stale { lag_ms_max: None });
+        loop {
+            self.revision_requested.notified().await;
+            let target = self.requested_revision.swap(0, Ordering::Relaxed);
+            if let Err(error) = self.read_locally(&replica, target).await {
+                tracing::debug!(%error, "this node's replica cannot serve the feed of watchers");
+            }
+        }
+    }
+
+    async fn read_locally(&self, replica: &Tree, target: u64) -> Result<(), TreeError> {
+        let is_recent = |state: &TreeState| state.revision >= target;
+        while let Some(base) = self.position().filter(|it| it.next.revision() <= target) {
+            let page = replica
+                .changes_page(KeyRange::ALL, &base.next, ChangeDetail::Key, HISTORY_READ_BYTES)
+                .await?;
+            let state = page.state;
+            if state.incarnation != base.incarnation {
+                break;
+            }
+            self.publish(&base, page);
+            if !is_recent(&state) && !is_recent(&replica.catch_up(&is_recent).await?) {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// The page that contains `at`, which the feed has passed.

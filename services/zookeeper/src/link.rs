@@ -104,7 +104,9 @@ impl HeartbeatSender for SessionLink<'_> {
                 if silence.is_client_dead(timeout) {
                     return Err("the client was silent while its request waited".into());
                 }
-                self.keep_alive().await?;
+                if !self.socket.is_client_gone() {
+                    self.keep_alive().await?;
+                }
                 if !self.is_within_frame {
                     if self.socket.answer_pings().await? {
                         self.pinged_at = Instant::now();

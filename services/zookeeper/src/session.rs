@@ -43,6 +43,8 @@ enum SessionOwnership {
     Claimed { epoch: u64 },
     /// `renewed` is when the last renewal was sent.
     Held { epoch: u64, renewed: Instant },
+    /// The connection has ended it, and may still send its last events.
+    Closed,
 }
 
 impl Session {
@@ -119,7 +121,8 @@ impl Session {
     ) -> Result<(), TreeError> {
         let (sent, ttl) = (Instant::now(), self.timeout() + self.slack());
         let command = match self.ownership {
-            SessionOwnership::Held { renewed, .. } if sent - renewed < self.slack() => return Ok(()),
+            SessionOwnership::Held { .. } if !self.is_renewal_due() => return Ok(()),
+            SessionOwnership::Closed => return Ok(()),
             SessionOwnership::Held { .. } => ZnodeCommand::RenewSession(self.ticket()),
             SessionOwnership::Claimed { epoch } => {
                 ZnodeCommand::ResumeSession(SessionTicket { session: self.id, epoch })
@@ -131,12 +134,23 @@ impl Session {
                 ttl_ms: ttl.as_millis() as u64,
             },
         };
-        self.floor = Box::pin(tree.execute(&TreeCommand::Znodes(command))).await?.revision;
+        let revision = Box::pin(tree.execute(&TreeCommand::Znodes(command))).await?.revision;
+        self.record_renewal(sent, revision, socket);
+        Ok(())
+    }
+
+    /// Whether the next reply must wait for a renewal.
+    pub(crate) fn is_renewal_due(&self) -> bool {
+        !matches!(self.ownership, SessionOwnership::Held { renewed, .. } if renewed.elapsed() < self.slack())
+    }
+
+    /// After a command that restarted the session's TTL, and left the tree at `revision`.
+    pub(crate) fn record_renewal(&mut self, sent: Instant, revision: u64, socket: &mut FramedSocket<'_>) {
+        self.floor = revision;
         let epoch =
             if let SessionOwnership::Held { epoch, .. } = self.ownership { epoch } else { self.floor };
         (self.ownership, socket.send_deadline) =
-            (SessionOwnership::Held { epoch, renewed: sent }, Some(sent + ttl));
-        Ok(())
+            (SessionOwnership::Held { epoch, renewed: sent }, Some(sent + self.timeout() + self.slack()));
     }
 
     /// For a handshake that precedes the client's token. Its reply makes the client trust its locks for most of a timeout, even if
@@ -161,6 +175,7 @@ impl Session {
         if self.is_held() {
             self.floor =
                 tree.execute(&TreeCommand::Znodes(ZnodeCommand::CloseSession(self.ticket()))).await?.revision;
+            self.ownership = SessionOwnership::Closed;
         }
         Ok(())
     }

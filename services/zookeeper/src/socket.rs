@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use http_routes::UNCOUNTED_BYTES_MAX;
 use service_host::{Connection, Failure};
 use std::io;
+use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, timeout_at};
 use zookeeper_wire::{MalformedMessage, REQUEST_BYTES_MAX, Response, take_frame};
@@ -25,6 +26,12 @@ const PING_FRAME: [u8; 12] = [0, 0, 0, 8, 0xff, 0xff, 0xff, 0xfe, 0, 0, 0, 11];
 const READ_BYTES_MIN: usize = 512;
 const READ_BYTES_MAX: usize = 64 << 10;
 
+/// The step of a read that does not wait.
+const READ_AHEAD_BYTES: usize = 2 << 10;
+
+/// For so long after a client has closed its socket, its requests still run.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// A write exists as received, as a command, and in a batch.
 const REQUEST_COPIES: usize = 3;
 
@@ -41,6 +48,8 @@ pub(crate) struct FramedSocket<'a> {
     pub(crate) sent_at: Instant,
     /// When the client last showed life during a step: it sent bytes, or took so many that no buffer would for long.
     pub(crate) alive_at: Instant,
+    /// When a read or a write showed that the client has closed its socket.
+    gone_at: Option<Instant>,
     pub(crate) statistics: &'a ConnectionStatistics,
 }
 
@@ -61,6 +70,7 @@ impl<'a> FramedSocket<'a> {
             send_deadline: None,
             sent_at: Instant::now(),
             alive_at: Instant::now(),
+            gone_at: None,
             statistics,
         }
     }
@@ -134,15 +144,52 @@ impl<'a> FramedSocket<'a> {
 
     /// Reads what has arrived, without waiting or reserving; false if there is no room for all of it.
     pub(crate) fn read_ahead(&mut self) -> io::Result<bool> {
-        let mut buffer = [0; READ_BYTES_MIN];
-        while self.input.len() + buffer.len() <= UNCOUNTED_BYTES_MAX {
-            let Some(read @ 1..) = self.connection.read(&mut buffer).now_or_never().transpose()? else {
-                return Ok(true);
-            };
-            self.input.extend_from_slice(&buffer[..read]);
+        self.read_arrived(UNCOUNTED_BYTES_MAX)
+    }
+
+    /// Reads what has arrived behind frames of `taken_bytes`, with more memory if that is free. Returns the number of new bytes.
+    pub(crate) fn read_burst(&mut self, taken_bytes: usize) -> io::Result<usize> {
+        let (before, bytes) = (self.input.len(), REQUEST_COPIES * READ_BYTES_MAX);
+        if !self.read_arrived(UNCOUNTED_BYTES_MAX.saturating_sub(taken_bytes))? {
+            if self.memory.units() < bytes
+                && let Some(memory) = self.account.reserve_without_deadline(bytes..=bytes).now_or_never()
+            {
+                self.memory = memory;
+            }
+            let covered = READ_BYTES_MAX.min(self.memory.units() / REQUEST_COPIES);
+            self.read_arrived(covered.saturating_sub(taken_bytes))?;
+        }
+        Ok(self.input.len() - before)
+    }
+
+    /// False if it has stopped at `input_bytes_max`.
+    fn read_arrived(&mut self, input_bytes_max: usize) -> io::Result<bool> {
+        let mut buffer = [0; READ_AHEAD_BYTES];
+        while self.input.len() < input_bytes_max {
+            let room = READ_AHEAD_BYTES.min(input_bytes_max - self.input.len());
+            let outcome = self.connection.read(&mut buffer[..room]).now_or_never();
+            match outcome {
+                None | Some(Ok(0)) => return Ok(true),
+                Some(Ok(read)) => self.input.extend_from_slice(&buffer[..read]),
+                Some(Err(error)) => return self.tolerate_disconnect(error).map(|()| true),
+            }
             self.alive_at = Instant::now();
         }
         Ok(false)
+    }
+
+    /// Whether the client has closed its socket. Its remaining writes and its `closeSession` still run, without replies.
+    pub(crate) fn is_client_gone(&self) -> bool {
+        self.gone_at.is_some()
+    }
+
+    fn tolerate_disconnect(&mut self, error: io::Error) -> io::Result<()> {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+        if !matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof) {
+            return Err(error);
+        }
+        self.gone_at.get_or_insert_with(Instant::now);
+        Ok(())
     }
 
     pub(crate) fn has_frame(&self) -> bool {
@@ -178,16 +225,23 @@ impl<'a> FramedSocket<'a> {
     }
 
     pub(crate) async fn flush(&mut self) -> io::Result<()> {
+        if let Some(gone_at) = self.gone_at {
+            self.output.clear();
+            if gone_at.elapsed() >= DRAIN_TIMEOUT {
+                return Err(io::ErrorKind::BrokenPipe.into());
+            }
+        }
         if !self.output.is_empty() {
             let writing = async {
                 self.connection.write_all(&self.output).await?;
                 self.connection.flush().await
             };
-            match self.send_deadline {
+            let written = match self.send_deadline {
                 Some(deadline) if deadline <= Instant::now() => return Err(io::ErrorKind::TimedOut.into()),
-                Some(deadline) => timeout_at(deadline, writing).await??,
-                None => writing.await?,
-            }
+                Some(deadline) => timeout_at(deadline, writing).await?,
+                None => writing.await,
+            };
+            written.or_else(|error| self.tolerate_disconnect(error))?;
             self.sent_at = Instant::now();
             if self.output.len() >= UNCOUNTED_BYTES_MAX {
                 self.alive_at = self.sent_at;

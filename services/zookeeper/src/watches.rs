@@ -124,7 +124,10 @@ impl<'a> WatchSet<'a> {
                     self.sent.next = first;
                     self.send_page(through, link, credentials).await?;
                 }
-                _ if head < through => link.wait(Box::pin(self.wait())).await?,
+                _ if head < through => {
+                    self.endpoint.hub.request_revision(through);
+                    link.wait(Box::pin(self.wait())).await?;
+                }
                 Some(_) => {
                     // The wait above may have used up the wakeup for these later events.
                     self.wakeup.notify_one();
@@ -154,7 +157,10 @@ impl<'a> WatchSet<'a> {
         let (page, fired) = selected.map_err(|error| endpoint.history_failure(error, peer))?;
         endpoint.hub.metrics.events.inc_by(fired.len() as u64);
         for FiredWatch { index, .. } in fired {
-            link.socket.send(|output| page.events[index].event.encode(output)).await?;
+            let ZnodeEvent { position, event } = &page.events[index];
+            link.socket
+                .send(|output| event.encode_with_zxid(position.revision.cast_signed(), output))
+                .await?;
         }
         self.sent.next = page.span.end.clone().min(ChangeCursor::start_of(through + 1));
         Ok(())

@@ -28,3 +28,12 @@ pub(super) fn is_read(request: &Request) -> bool {
         _ => is_linearizable(request) || read_path(request).is_some(),
     }
 }
+
+/// Whether it can be answered at the revision that its batch gives it. The index of a session's ephemerals has no history.
+pub(super) fn joins_batch(request: &Request) -> bool {
+    match request {
+        Request::Ping {} => true,
+        Request::GetEphemerals { .. } => false,
+        _ => is_read(request),
+    }
+}

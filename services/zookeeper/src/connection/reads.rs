@@ -1,6 +1,7 @@
-//! Answers a run of reads at one revision, from this node's replica, and sets their watches there.
+//! Answers a run of reads from this node's replica, at its present revision or at their pinned ones, and sets their watches there.
 
-use super::read_kinds::{is_linearizable, is_read, read_path};
+use super::pipeline::PinnedReply;
+use super::read_kinds::{is_linearizable, joins_batch, read_path};
 use super::{ClientConnection, QueuedRequest};
 use crate::credentials::display_acl;
 use crate::endpoint::ZooKeeperEndpoint;
@@ -43,6 +44,7 @@ struct SessionReader<'a> {
     endpoint: &'a ZooKeeperEndpoint,
     session: i64,
     floor: ReadFloor,
+    pinned: &'a [PinnedReply],
     credentials: &'a Credentials,
 }
 
@@ -56,22 +58,37 @@ struct ReadBatch {
 }
 
 impl ClientConnection<'_> {
-    /// Answers the first request, and as many reads behind it as come with the same page.
-    pub(super) async fn answer_reads(&mut self, queue: &[QueuedRequest]) -> Result<(), Failure> {
-        let reads = queue.iter().map_while(|it| it.request.as_ref().filter(|request| is_read(request)));
-        // A linearizable read may lead a run, whose other reads gain from it.
-        let run = reads.enumerate().take_while(|(index, it)| *index == 0 || !is_linearizable(it));
-        let requests = Vec::from_iter(run.map(|(_, request)| request).take(BATCH_REQUESTS_MAX));
+    /// Answers the first request, and as many behind it as come with the same page. `pinned` is empty, or as long as `queue`.
+    pub(super) async fn answer_reads(
+        &mut self,
+        queue: &[QueuedRequest],
+        pinned: &mut [PinnedReply],
+    ) -> Result<(), Failure> {
+        let requests = select_run(queue, !pinned.is_empty());
+        if self.link.socket.is_client_gone() {
+            self.answered.extend(requests.iter().map(|request| (request.opcode(), None)));
+            return Ok(());
+        }
         let (session, floor) = (self.link.session.id, self.link.session.read_floor());
-        let reader =
-            SessionReader { endpoint: self.endpoint, session, floor, credentials: &self.credentials };
+        let reader = SessionReader {
+            endpoint: self.endpoint,
+            session,
+            floor,
+            pinned: &*pinned,
+            credentials: &self.credentials,
+        };
         let reading = Box::pin(reader.read_within(&self.response_memory, &requests));
-        let (ReadBatch { state, znodes, results, has_many_ephemerals }, _memory) =
-            self.link.wait(reading).await??;
+        let read = self.link.wait(reading).await?;
+        let (ReadBatch { mut state, znodes, results, has_many_ephemerals }, _memory) =
+            read.map_err(|error| self.endpoint.history_failure(error, self.peer))?;
         floor.check(&state)?;
-        let (mut znodes, mut names) = (&znodes[..], 0);
-        self.deliver_events(Some(state.revision)).await?;
-        for ((queued, request), (result, count)) in queue.iter().zip(requests).zip(results) {
+        let (mut znodes, mut names, mut pinned) = (&znodes[..], 0, pinned.iter_mut());
+        for ((queued, request), (mut result, count)) in queue.iter().zip(requests).zip(results) {
+            if let Some(pin) = pinned.next() {
+                state.revision = pin.revision;
+                result = pin.result.take().unwrap_or(result);
+            }
+            self.deliver_events(Some(state.revision)).await?;
             let own = znodes.split_off(..count).expect("each result has its znodes");
             let result = self.update_watches(request, own, result)?;
             let fields = match request {
@@ -226,19 +243,25 @@ impl SessionReader<'_> {
         };
         let has_many_ephemerals = matches!(ephemerals, Some(None));
         let (mut lookups, mut counts) = (Vec::new(), Vec::new());
-        for request in requests {
+        for (index, request) in requests.iter().enumerate() {
             let before = lookups.len();
-            add_lookups(request, &mut lookups);
+            add_lookups(
+                request,
+                self.pinned.get(index).map(|it| HistoryPosition::end_of(it.revision)),
+                &mut lookups,
+            );
             counts.push(lookups.len() - before);
         }
+        let asks_leader = self.pinned.is_empty() && is_linearizable(requests[0]);
         let (state, znodes) =
-            self.endpoint.read_current(self.floor, &lookups, counts[0], is_linearizable(requests[0])).await?;
+            self.endpoint.read_current(self.floor, &lookups, counts[0], asks_leader).await?;
         let (mut rest, mut results) = (&znodes[..], Vec::new());
         for (request, count) in requests.iter().zip(counts) {
             let Some(own) = rest.split_off(..count) else { break };
+            let revision = self.pinned.get(results.len()).map_or(state.revision, |it| it.revision);
             let result = match ephemerals.take() {
                 Some(paths) => Ok(Response::Names(paths.unwrap_or_default())),
-                None => self.answer_read(request, own, state.revision).await?,
+                None => self.answer_read(request, own, revision).await?,
             };
             results.push((result, count));
         }
@@ -309,6 +332,20 @@ impl StreamedField<'_> {
     }
 }
 
+/// The first requests that can share a read. A linearizable one confirms the leader for each `sync` behind it.
+fn select_run(queue: &[QueuedRequest], is_pinned: bool) -> Vec<&Request> {
+    let mut run = Vec::<&Request>::new();
+    for request in queue.iter().take(BATCH_REQUESTS_MAX).map_while(|it| it.request.as_ref()) {
+        let joins =
+            |first: &&Request| joins_batch(request) && (is_linearizable(first) || !is_linearizable(request));
+        if !is_pinned && !run.first().is_none_or(joins) {
+            break;
+        }
+        run.push(request);
+    }
+    run
+}
+
 /// The znodes of the first `fields`, which start with data, and the memory for them.
 async fn read_data_page(
     endpoint: &ZooKeeperEndpoint,
@@ -366,11 +403,11 @@ fn streamed_fields<'a>(
     fields
 }
 
-fn add_lookups<'a>(request: &'a Request, lookups: &mut Vec<ZnodeLookup<'a>>) {
+fn add_lookups<'a>(request: &'a Request, at: Option<HistoryPosition>, lookups: &mut Vec<ZnodeLookup<'a>>) {
     lookups.extend(request.operations().iter().filter_map(|operation| {
         let has_data = matches!(operation, Request::GetData { .. })
             && request.operations().len() <= WHOLE_OPERATIONS_MAX;
-        Some(ZnodeLookup { path: read_path(operation)?, at: None, has_data })
+        Some(ZnodeLookup { path: read_path(operation)?, at, has_data })
     }));
 }
 

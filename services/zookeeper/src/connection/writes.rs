@@ -1,13 +1,16 @@
-//! Sends a run of writes as one command, in which each is a revision of its own. The outcome says only which succeeded, so
+//! Sends the writes of a batch as one command, in which each is a revision of its own. The outcome says only which succeeded, so
 //! sequence numbers and most `Stat`s are read afterwards, at the position of their operation.
 
-use super::{ClientConnection, QueuedRequest};
+use super::pipeline::{PinnedReply, linger_after};
+use super::read_kinds::is_linearizable;
+use super::{ClientConnection, QueuedRequest, batchable, has_writes};
 use crate::operations::{CompiledWrite, is_write};
 use crate::znode_reader::{StoredZnode, ZnodeLookup, read_znodes};
-use client::tree::{TreeCommand, TreeError, TreeRefusal};
+use client::tree::{HistoryPosition, KeyLookup, TreeCommand, TreeError, TreeOutcome, TreeRefusal};
 use proto::ErrorClass;
 use service_host::{Failure, PermissionTarget, Right};
 use std::cmp::Ordering;
+use tokio::time::Instant;
 use trees::INSTRUCTIONS_MAX;
 use trees::znodes::{
     BATCH_REQUESTS_MAX, ZnodeBatchOutcome, ZnodeCommand, ZnodeError, ZnodeKind, ZnodeOperation, parent_path,
@@ -22,6 +25,9 @@ const BATCH_BYTES_MAX: usize = 256 << 10;
 const CREATE_OPCODE: i32 = 1;
 const CREATE2_OPCODE: i32 = 15;
 
+/// The index of the operation that failed a request, and why; `None` if the request succeeded.
+type WriteFailure = Option<(usize, ZnodeError)>;
+
 /// Builds the responses of a command's successful requests.
 struct ResponseBuilder {
     /// What [`result_lookup`] named, in order.
@@ -31,53 +37,83 @@ struct ResponseBuilder {
 }
 
 impl ClientConnection<'_> {
-    /// Answers the first writes of the queue. It may answer none, and take fewer the next time.
+    /// Answers the first writes of the queue, and the requests among them. It may answer none, and take fewer the next time.
     pub(super) async fn answer_writes(&mut self, queue: &[QueuedRequest]) -> Result<(), Failure> {
+        let runs_all = self.endpoint.runs_whole_batches();
+        if !runs_all || !self.link.session.is_held() {
+            self.link.keep_alive().await?;
+        }
         let now_ms = self.endpoint.host.cluster_time().await?.agreed_unix_ms().cast_signed();
         let (ticket, credentials, requests) =
             (self.link.session.ticket(), self.credentials.clone(), self.compile(queue));
-        let count = requests.len();
-        let command = TreeCommand::Znodes(ZnodeCommand::Write { ticket, credentials, now_ms, requests });
+        let (count, sent) = (requests.len(), Instant::now());
+        let renews_session = runs_all && self.link.session.is_renewal_due();
+        let command = TreeCommand::Znodes(if runs_all {
+            ZnodeCommand::WriteAll { ticket, credentials, now_ms, requests, renews_session }
+        } else {
+            ZnodeCommand::Write { ticket, credentials, now_ms, requests }
+        });
         let outcome = match self.endpoint.tree.execute(&command).await {
-            // Some of them may be deletions, which make room.
-            Err(error) if is_out_of_room(&error) && count > 1 => {
-                self.write_batch_max = 1;
-                return Ok(());
-            }
             Err(error) if is_out_of_room(&error) => {
-                return self.reply(&queue[0], self.link.session.floor, Err(ErrorCode::QUOTA_EXCEEDED)).await;
+                return Box::pin(self.answer_out_of_room(queue, count)).await;
             }
-            outcome => ZnodeBatchOutcome::decode(outcome?),
+            outcome => outcome?,
         };
+        self.linger = linger_after(count, sent.elapsed());
+        if renews_session {
+            self.link.session.record_renewal(sent, outcome.revision, &mut self.link.socket);
+        }
+        let (base, failures) = self.read_failures(outcome).await?;
         // The requests that did not run are sent again, so a run of them must not be sent whole each time.
-        let base = if outcome.answered() < count { outcome.answered() } else { self.write_batch_max };
-        self.write_batch_max = BATCH_REQUESTS_MAX.min(2 * base);
-        let TreeCommand::Znodes(ZnodeCommand::Write { requests, .. }) = &command else {
+        let size = if failures.len() < count { failures.len() } else { self.write_batch_max };
+        self.write_batch_max = BATCH_REQUESTS_MAX.min(2 * size);
+        let TreeCommand::Znodes(
+            ZnodeCommand::Write { requests, .. } | ZnodeCommand::WriteAll { requests, .. },
+        ) = &command
+        else {
             unreachable!("it is a write")
         };
-        let answered = &requests[..outcome.answered()];
-        let znodes = self.read_results(answered, &outcome).await?.into_iter();
-        let mut builder = ResponseBuilder { znodes, session: ticket.session, now_ms };
-        for (index, (queued, operations)) in queue.iter().zip(answered).enumerate() {
-            let request = queued.request.as_ref().expect("it is a write");
-            let revision = outcome.position(index, 0).revision;
-            let result = match outcome.failure(index) {
-                Some((failed, error)) => failure_result(request, failed, error),
-                None => Ok(builder
-                    .build(request, operations, revision)
-                    .ok_or("a znode is missing right after its write")?),
-            };
-            self.reply(queued, revision, result).await?;
+        let znodes = self.read_results(requests, base, &failures).await?.into_iter();
+        let builder = ResponseBuilder { znodes, session: ticket.session, now_ms };
+        let pinned = builder.pin_replies(queue, requests, base, &failures);
+        self.answer_pinned(queue, pinned.ok_or("a znode is missing right after its write")?).await
+    }
+
+    async fn answer_pinned(
+        &mut self,
+        queue: &[QueuedRequest],
+        mut pinned: Vec<PinnedReply>,
+    ) -> Result<(), Failure> {
+        while self.answered.len() < pinned.len() {
+            let (next, end) = (self.answered.len(), pinned.len());
+            match pinned[next].result.take() {
+                Some(result) => self.reply(&queue[next], pinned[next].revision, result).await?,
+                None => Box::pin(self.answer_reads(&queue[next..end], &mut pinned[next..])).await?,
+            }
         }
         Ok(())
+    }
+
+    /// After the refusal of a command with `writes` requests.
+    async fn answer_out_of_room(&mut self, queue: &[QueuedRequest], writes: usize) -> Result<(), Failure> {
+        self.link.keep_alive().await?;
+        if writes > 1 {
+            // Some of them may be deletions, which make room.
+            self.write_batch_max = 1;
+            Ok(())
+        } else if has_writes(&queue[..1]) {
+            self.reply(&queue[0], self.link.session.floor, Err(ErrorCode::QUOTA_EXCEEDED)).await
+        } else {
+            self.answer_reads(queue, &mut []).await
+        }
     }
 
     fn compile<'q>(&self, queue: &'q [QueuedRequest]) -> Vec<Vec<ZnodeOperation<'q>>> {
         let target = PermissionTarget::Service(self.endpoint.host.name());
         let may_write = self.auth.caller().may(Right::Write, target).is_ok();
         let (mut requests, mut bytes, mut operations) = (Vec::new(), 0, 0);
-        for queued in queue.iter().take(self.write_batch_max) {
-            let Some(request) = queued.request.as_ref().filter(|request| is_write(request)) else { break };
+        let writes = queue.iter().zip(batchable(queue)).filter(|(_, request)| is_write(request));
+        for (queued, request) in writes.take(self.write_batch_max) {
             let write = CompiledWrite::new(request, &self.credentials, may_write);
             bytes += queued.frame_bytes + write.growth_bytes;
             operations += write.operations.len();
@@ -89,17 +125,33 @@ impl ClientConnection<'_> {
         requests
     }
 
+    /// The revision before a command, and the failure of each request that ran.
+    async fn read_failures(&mut self, outcome: TreeOutcome) -> Result<(u64, Vec<WriteFailure>), Failure> {
+        let batch = ZnodeBatchOutcome::decode(outcome);
+        let (last, failures): (u64, Vec<WriteFailure>) = match batch.failure_record() {
+            None => (outcome.revision, (0..batch.answered()).map(|index| batch.failure(index)).collect()),
+            Some((key, at)) => {
+                let lookups = [KeyLookup { key, at: Some(at), has_value: true }];
+                let read = Box::pin(self.endpoint.stale_tree.look_up(&lookups, 1)).await?;
+                self.link.session.read_floor().check(&read.state)?;
+                let failures = proto::decode(&read.entries[0].value).ok();
+                (at.revision - 1, failures.ok_or("the record of a batch's failures is malformed")?)
+            }
+        };
+        Ok((last - failures.iter().filter(|it| it.is_none()).count() as u64, failures))
+    }
+
     async fn read_results(
         &mut self,
         requests: &[Vec<ZnodeOperation<'_>>],
-        outcome: &ZnodeBatchOutcome,
+        mut revision: u64,
+        failures: &[WriteFailure],
     ) -> Result<Vec<Option<StoredZnode>>, Failure> {
         let mut lookups = Vec::new();
-        for (request, operations) in
-            requests.iter().enumerate().filter(|(index, _)| outcome.failure(*index).is_none())
-        {
-            lookups.extend(operations.iter().enumerate().filter_map(|(index, operation)| {
-                let at = Some(outcome.position(request, index));
+        for (operations, _) in requests.iter().zip(failures).filter(|(_, failure)| failure.is_none()) {
+            revision += 1;
+            lookups.extend(operations.iter().zip(1..).filter_map(|(operation, step)| {
+                let at = Some(HistoryPosition { revision, step });
                 Some(ZnodeLookup { path: result_lookup(operation)?, at, has_data: false })
             }));
         }
@@ -108,15 +160,43 @@ impl ClientConnection<'_> {
         }
         let (state, znodes) =
             Box::pin(read_znodes(&self.endpoint.stale_tree, &lookups, lookups.len())).await?;
-        if state.incarnation == self.link.session.incarnation {
-            Ok(znodes)
-        } else {
-            Err("the tree was restored or imported".into())
-        }
+        self.link.session.read_floor().check(&state)?;
+        Ok(znodes)
     }
 }
 
 impl ResponseBuilder {
+    /// For the requests up to the last write that ran, or the last `sync` behind it. Later reads need no history.
+    fn pin_replies(
+        mut self,
+        queue: &[QueuedRequest],
+        requests: &[Vec<ZnodeOperation<'_>>],
+        mut revision: u64,
+        failures: &[WriteFailure],
+    ) -> Option<Vec<PinnedReply>> {
+        let (mut writes, mut pinned, mut end) = (requests.iter().zip(failures), Vec::new(), 0);
+        for request in batchable(queue) {
+            let result = if is_write(request) {
+                match writes.next() {
+                    None => break,
+                    Some((_, &Some((failed, error)))) => Some(failure_result(request, failed, error)),
+                    Some((operations, &None)) => {
+                        revision += 1;
+                        Some(Ok(self.build(request, operations, revision)?))
+                    }
+                }
+            } else {
+                None
+            };
+            if result.is_some() || is_linearizable(request) {
+                end = pinned.len() + 1;
+            }
+            pinned.push(PinnedReply { revision, result });
+        }
+        pinned.truncate(end);
+        Some(pinned)
+    }
+
     fn build(
         &mut self,
         request: &Request,
