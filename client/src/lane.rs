@@ -173,6 +173,8 @@ struct SendQueueState {
     suspect_until: Option<Instant>,
     /// The lanes to this node of the scopes that have been isolated.
     isolated: BTreeMap<OperationScope, Arc<NodeSendQueue>>,
+    /// The lane for stale reads, if this node embeds the client.
+    stale_reads: Option<Arc<NodeSendQueue>>,
 }
 
 impl NodeSendQueue {
@@ -190,15 +192,23 @@ impl NodeSendQueue {
             failures: 0,
             suspect_until: None,
             isolated: BTreeMap::new(),
+            stale_reads: None,
         };
         Self { health, address, shared, state: Mutex::new(state) }
     }
 
     /// The lane to this node for an isolated scope.
     pub(crate) fn isolated_lane(&self, scope: OperationScope) -> Arc<Self> {
-        let new =
-            || Arc::new(Self::with_health(self.health.clone(), self.address.clone(), self.shared.clone()));
-        lock_ignoring_poison(&self.state).isolated.entry(scope).or_insert_with(new).clone()
+        lock_ignoring_poison(&self.state).isolated.entry(scope).or_insert_with(|| self.new_sibling()).clone()
+    }
+
+    /// The embedding node answers stale reads without a round trip, so they must not wait for a batch that needs one.
+    pub(crate) fn stale_read_lane(&self) -> Arc<Self> {
+        lock_ignoring_poison(&self.state).stale_reads.get_or_insert_with(|| self.new_sibling()).clone()
+    }
+
+    fn new_sibling(&self) -> Arc<Self> {
+        Arc::new(Self::with_health(self.health.clone(), self.address.clone(), self.shared.clone()))
     }
 
     pub(crate) fn address(&self) -> &str {
@@ -215,6 +225,7 @@ impl NodeSendQueue {
         let state = lock_ignoring_poison(&self.state);
         state.suspect_until.is_some_and(|until| Instant::now() < until)
             || state.isolated.get(&scope).is_some_and(|lane| lane.is_suspect(scope))
+            || state.stale_reads.as_ref().is_some_and(|lane| lane.is_suspect(scope))
     }
 
     /// Queues an attempt; the receiver yields its result.
