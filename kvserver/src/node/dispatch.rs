@@ -152,7 +152,11 @@ impl NodeService {
                 Operation::TreeQuery(_) => has_trees = true,
                 Operation::TreeCommand(command) => {
                     // The level never falls, so every replica can read the form that this node's level allows.
-                    command.adapt_to_level(self.router.cluster_format_level());
+                    let level = self.router.cluster_format_level();
+                    command.adapt_to_level(level);
+                    if level < FormatLevel::LATEST {
+                        self.require_cluster_level(command.level())?;
+                    }
                     has_trees = true;
                 }
                 Operation::Transact { .. }

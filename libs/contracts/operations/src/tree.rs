@@ -54,6 +54,11 @@ impl<'a> EncodedTreeCommand<'a> {
         }
     }
 
+    /// See [`TreeCommand::level`]. It decodes the command, and leaves a malformed one to the leader.
+    pub fn level(self) -> FormatLevel {
+        self.decode().map_or(FormatLevel::TREES, |(_, command)| command.level())
+    }
+
     pub(crate) fn decode(self) -> Result<(TreeRoot<'a>, TreeCommand<'a>), Error> {
         TreeCommand::decode(&self.to_released()).map_err(|why| Error::new(Code::BadRequest, why))
     }

@@ -241,6 +241,14 @@ impl<'a> TreeCommand<'a> {
         }
     }
 
+    /// The lowest format level whose logs may contain it, once it is [adapted](Self::adapt_to_level).
+    pub fn level(&self) -> FormatLevel {
+        match self {
+            Self::Znodes(ZnodeCommand::WriteAll { .. }) => FormatLevel::WHOLE_ZNODE_BATCHES,
+            _ => FormatLevel::TREES,
+        }
+    }
+
     /// Whether a node that is short of memory or disk refuses it.
     pub fn adds_data(&self) -> bool {
         match self {
