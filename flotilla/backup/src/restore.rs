@@ -171,12 +171,12 @@ async fn restore_until_last_step(
     if let Some(missing) = manifest.describe_missing_keys() {
         context.observer.warn(&missing);
     }
-    let selection = SpaceSelection::new(
-        &manifest.spaces,
-        &options.spaces,
-        options.new_name.as_deref(),
-        &*context.observer,
-    )?;
+    let mut names = options.spaces.clone();
+    if !options.trees.is_empty() && find_space_id(&manifest.spaces, tree_plan::USERS_SPACE).is_some() {
+        names.push(tree_plan::USERS_SPACE.to_owned());
+    }
+    let selection =
+        SpaceSelection::new(&manifest.spaces, &names, options.new_name.as_deref(), &*context.observer)?;
     let selection = selection.as_ref();
     let mut id = match selection {
         Some(selection) => format!("{} {}", manifest.id, selection.options),
@@ -321,6 +321,9 @@ async fn raise_floors(
     if options.revisions_above.is_some() || !keeps_shards {
         revisions::raise_revisions(backup, context, options.revisions_above).await?;
     }
+    if !plan.is_own_backup && options.tree_revisions_above.is_none() {
+        tree_plan::warn_of_trees_ahead(&backup.manifest, &*context.observer);
+    }
     match options.tree_revisions_above {
         Some(revision) => plan.raise_existing(client, revision).await,
         None => Ok(()),
@@ -357,17 +360,21 @@ async fn write_contents(
     let mut target = run.target(client, contents.gap_until_now(client).await?);
     target.is_new = is_new && options.spaces.is_empty();
     retry_while_full(options.timeout, || contents.merge(&target)).await?;
-    // Keep what clients have written to a new cluster meanwhile.
-    let expect = if is_new { WritePrecondition::Absent } else { WritePrecondition::Any };
+    // Keep what clients have written to a new cluster meanwhile, and a single tree's users: the backup may hold revoked ones.
+    let expect =
+        if is_new || !options.trees.is_empty() { WritePrecondition::Absent } else { WritePrecondition::Any };
     retry_while_full(options.timeout, || {
         stages::restore_stages((chain, contents), (expect, &target.gap), run)
     })
     .await?;
+    let keys =
+        put_keys((chain, contents), client, (expect, &target.gap), (note, run), options.timeout).await?;
+    // Last, because a loaded tree serves at once, and must have its users by then.
     retry_while_full(options.timeout, || {
         tree_loads::restore_trees((chain, contents), client, options.tree_revisions_above, run)
     })
     .await?;
-    put_keys((chain, contents), client, (expect, &target.gap), (note, run), options.timeout).await
+    Ok(keys)
 }
 
 /// Audit records are numbered, and this restore's must follow the backup's.
@@ -460,8 +467,11 @@ async fn put_keys(
         consume_budget().await;
         let Some(KeyOrSequenceValue::Key { value, stay, version }) = held else { continue };
         progress.advance(1);
-        let Some((space, home)) = homes.get(&place.space) else { continue };
-        keys += u64::from(contents.tree_plan.includes(&place.key));
+        let Some((space, home)) = homes.get(&place.space).filter(|_| contents.tree_plan.includes(&place.key))
+        else {
+            continue;
+        };
+        keys += 1;
         if space.handling != SpaceHandling::Ordinary
             || after.as_ref().is_some_and(|after| place <= *after)
             || contents.node_keys.is_node_key(&space.name, &place.key)

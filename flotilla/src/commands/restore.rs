@@ -43,7 +43,8 @@ or --space flotilla-log restores only them. Persistent pub/sub topics also need 
 Logs and metrics come with them. They are added to the cluster's own, unless those have the same origin.
 
 A tree is replaced whole, and serves no client meanwhile. Its keys keep their revisions, and it continues above them.
-With --tree only that tree is restored. It must be missing or empty, unless --into-existing is given.
+With --tree only that tree is restored, with its etcd users if the cluster has no record of them.
+It must be missing or empty, unless --into-existing is given.
 
 The command lists the retention, lifecycle rules, schedules, jobs, alerts and tokens that return, and pauses them until it ends.
 With --paused they wait for `flotilla automation resume`, and so do rules that could delete the cluster's own data.

@@ -2,13 +2,19 @@
 
 use crate::error::Error;
 use crate::format::manifest::BackupManifest;
+use crate::observer::Observer;
 use client::Client;
 use client::tree::{Tree, TreeCommand, TreeError};
 use common::btree::CollectBTree;
 use kvserver::machine::tree_revision_floor;
+use proto::Revision;
 use raftstore::{SystemClock, WallClockSource};
 use std::collections::BTreeSet;
+use trees::floor::{SHORT_REVISION_LIMIT, scale_shard_floor};
 use trees::layout::{RootRecord, TreeRoot};
+
+/// The space that has each tree's etcd users, under the tree's root.
+pub(super) const USERS_SPACE: &str = "flotilla-etcd";
 
 /// See the module.
 #[derive(Default)]
@@ -105,6 +111,20 @@ impl TreeLoadPlan {
         }
         // The incarnation exceeds the shard's revision, which is above the replaced tree's and was raised above any other cluster's.
         Ok(if floor == 0 { tree.state().await?.incarnation + 1 } else { floor + 2 })
+    }
+}
+
+/// Warns of trees whose floor counts from their backup, because the clock's is lower.
+pub(super) fn warn_of_trees_ahead(manifest: &BackupManifest, observer: &dyn Observer) {
+    let shards =
+        kvserver::revision_floor(Revision(manifest.highest_revision), manifest.taken_ms, manifest.taken_ms);
+    for (name, revision) in &manifest.tree_revisions {
+        if (scale_shard_floor(shards.0)..SHORT_REVISION_LIMIT).contains(revision) {
+            observer.warn(&format!(
+                "the tree {name} is at the unusually high revision {revision}: if an older backup was restored after this one \
+                 was taken, pass the last revision that its clients saw as --tree-revisions-above"
+            ));
+        }
     }
 }
 

@@ -147,7 +147,12 @@ fn tree_revisions_rise_and_stay_short() {
             cluster.import(last + random.random_range(1..8 * elapsed_ms));
             last = cluster.put();
             backups.push(cluster.backup());
-            let backup = backups[random.random_range(0..backups.len())];
+            let chosen: usize = random.random_range(0..backups.len());
+            let backup = backups[chosen];
+            if seed % 4 == 2 {
+                // This tree's floor counts from its backup, so a newer one would then need `--tree-revisions-above`.
+                backups.truncate(chosen + 1);
+            }
             let procedure = random.random_range(0..9);
             match procedure {
                 0 => {
