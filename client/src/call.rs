@@ -338,10 +338,11 @@ impl<'c> RetryingCall<'c> {
         let lane = core.directory.pick_node(aim, &self.tried, self.spin);
         let own =
             scope.filter(|_| share.is_some()).map(|scope| (scope, lane.isolated_lane(scope), Instant::now()));
-        let is_stale_read =
-            matches!(self.read_consistency(), (Consistency::Stale { .. }, None)) && !self.is_write();
-        let stale_reads = (is_stale_read && lane.is_local()).then(|| lane.stale_read_lane());
-        let queue = own.as_ref().map_or(stale_reads.as_ref().unwrap_or(&lane), |(_, own, _)| own);
+        let reads = match self.read_consistency() {
+            (consistency, None) if !self.is_write() => lane.replica_read_lane(consistency),
+            _ => None,
+        };
+        let queue = own.as_ref().map_or(reads.as_ref().unwrap_or(&lane), |(_, own, _)| own);
         let result = self.send_attempt(queue, scope.filter(|_| own.is_none()), ticket).await;
         if let Some((scope, _, began)) = own {
             let is_answered = result.as_ref().err().is_none_or(AttemptFailure::is_state_machine_result);

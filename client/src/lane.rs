@@ -173,8 +173,8 @@ struct SendQueueState {
     suspect_until: Option<Instant>,
     /// The lanes to this node of the scopes that have been isolated.
     isolated: BTreeMap<OperationScope, Arc<NodeSendQueue>>,
-    /// The lane for stale reads, if this node embeds the client.
-    stale_reads: Option<Arc<NodeSendQueue>>,
+    /// The lanes for stale reads and for follower reads, if this node embeds the client.
+    replica_reads: [Option<Arc<NodeSendQueue>>; 2],
 }
 
 impl NodeSendQueue {
@@ -192,7 +192,7 @@ impl NodeSendQueue {
             failures: 0,
             suspect_until: None,
             isolated: BTreeMap::new(),
-            stale_reads: None,
+            replica_reads: [None, None],
         };
         Self { health, address, shared, state: Mutex::new(state) }
     }
@@ -202,9 +202,14 @@ impl NodeSendQueue {
         lock_ignoring_poison(&self.state).isolated.entry(scope).or_insert_with(|| self.new_sibling()).clone()
     }
 
-    /// The embedding node answers stale reads without a round trip, so they must not wait for a batch that needs one.
-    pub(crate) fn stale_read_lane(&self) -> Arc<Self> {
-        lock_ignoring_poison(&self.state).stale_reads.get_or_insert_with(|| self.new_sibling()).clone()
+    /// The lane for reads that the embedding node's own replica serves. A stale read must not wait for a batch that needs the
+    /// leader, nor a write for follower reads.
+    pub(crate) fn replica_read_lane(&self, consistency: Consistency) -> Option<Arc<Self>> {
+        (consistency != Consistency::Linearizable && self.is_local()).then(|| {
+            let mut state = lock_ignoring_poison(&self.state);
+            let lane = &mut state.replica_reads[usize::from(consistency == Consistency::Follower)];
+            lane.get_or_insert_with(|| self.new_sibling()).clone()
+        })
     }
 
     fn new_sibling(&self) -> Arc<Self> {
@@ -225,7 +230,7 @@ impl NodeSendQueue {
         let state = lock_ignoring_poison(&self.state);
         state.suspect_until.is_some_and(|until| Instant::now() < until)
             || state.isolated.get(&scope).is_some_and(|lane| lane.is_suspect(scope))
-            || state.stale_reads.as_ref().is_some_and(|lane| lane.is_suspect(scope))
+            || state.replica_reads.iter().flatten().any(|lane| lane.is_suspect(scope))
     }
 
     /// Queues an attempt; the receiver yields its result.
