@@ -172,8 +172,8 @@ async fn restore_until_last_step(
         context.observer.warn(&missing);
     }
     let mut names = options.spaces.clone();
-    if !options.trees.is_empty() && find_space_id(&manifest.spaces, tree_plan::USERS_SPACE).is_some() {
-        names.push(tree_plan::USERS_SPACE.to_owned());
+    if !options.trees.is_empty() && find_space_id(&manifest.spaces, access::ETCD_USERS_SPACE).is_some() {
+        names.push(access::ETCD_USERS_SPACE.to_owned());
     }
     let selection =
         SpaceSelection::new(&manifest.spaces, &names, options.new_name.as_deref(), &*context.observer)?;

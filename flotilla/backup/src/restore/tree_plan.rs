@@ -13,9 +13,6 @@ use std::collections::BTreeSet;
 use trees::floor::{SHORT_REVISION_LIMIT, scale_shard_floor};
 use trees::layout::{RootRecord, TreeRoot};
 
-/// The space that has each tree's etcd users, under the tree's root.
-pub(super) const USERS_SPACE: &str = "flotilla-etcd";
-
 /// See the module.
 #[derive(Default)]
 pub(super) struct TreeLoadPlan {
@@ -59,7 +56,7 @@ impl TreeLoadPlan {
         !self.selected.is_empty()
     }
 
-    /// Whether the restore takes this key of a restored space.
+    /// Whether the restore takes this key of a restored space. A tree's etcd users are stored under its root too.
     pub(super) fn includes(&self, key: &[u8]) -> bool {
         !self.is_selective()
             || TreeRoot::split(key).is_some_and(|(root, _)| self.selected.contains(root.name()))
