@@ -1,10 +1,10 @@
 //! The etcd endpoint and its trees. `tests/clients/etcd` runs etcd's own clients, and compares with etcd itself.
 
 mod cluster;
-mod gateway;
-mod grpc;
 mod histories;
 mod large_lists;
 mod procedures;
 mod requests;
 mod robustness;
+
+use embedded_node::{etcd as gateway, grpc};

@@ -6,6 +6,4 @@ mod histories;
 mod low_memory;
 mod procedures;
 mod random_requests;
-mod requests;
 mod sessions;
-mod watches;

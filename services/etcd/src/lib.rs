@@ -30,6 +30,8 @@ mod pages;
 mod settings;
 mod status;
 mod streamed_message;
+#[cfg(test)]
+mod tests;
 mod watch;
 
 use endpoint::EtcdEndpoint;

@@ -29,6 +29,8 @@ mod session;
 mod settings;
 mod socket;
 mod statistics;
+#[cfg(test)]
+mod tests;
 mod watch_table;
 mod watches;
 mod znode_reader;

@@ -1,16 +1,14 @@
 //! Lists over gRPC that are too large to hold, and clients that do not read them.
 
 use super::cluster::EtcdCluster;
-use super::gateway::{Gateway, list, text};
+use super::gateway::Gateway;
 use super::grpc::{call, frame, start_call};
 use crate::support::{ClusterExt, ShapeExt, in_time, one_node, until, until_some};
 use bytes::Bytes;
-use client::tree::{Instruction, TreeCommand};
 use futures_util::future::join_all;
 use h2::RecvStream;
 use h2::client::SendRequest;
 use prost::Message;
-use serde_json::json;
 use tokio::net::TcpStream;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -125,24 +123,6 @@ async fn a_list_outlasts_a_shard_move() {
     etcd.cluster.move_shard(shard, 3 - etcd.cluster.owner(shard).await).await;
     let listed = RangeResponse::decode(finish_list(body, 7 * VALUE_BYTES).await.0).expect("it is valid");
     assert!(listed.kvs.into_iter().map(|kv| kv.value).eq((0..6_u8).map(|n| vec![n; VALUE_BYTES])));
-}
-
-/// The list of leases and a lease's keys are complete over several pages.
-#[tokio::test(flavor = "multi_thread")]
-async fn leases_and_their_keys_are_streamed() {
-    let etcd = EtcdCluster::start(one_node()).await;
-    let (node, tree) = (etcd.node(1), etcd.tree().await);
-    node.put("unleased", "").await;
-    let grants = Vec::from_iter((1..=1_100).map(|lease| TreeCommand::GrantLease { lease, ttl_ms: 600_000 }));
-    for granted in join_all(grants.iter().map(|grant| tree.execute(grant))).await {
-        granted.expect("it is new");
-    }
-    let keys = Vec::from_iter((0..1_100).map(|n| format!("{n:0300}")));
-    let puts = keys.iter().map(|key| Instruction::Put { key: key.as_bytes(), value: &[], lease: Some(7) });
-    tree.execute(&TreeCommand::Transaction(puts.collect())).await.expect("the lease exists");
-    assert_eq!(list(&node.call("lease/leases", json!({})).await["leases"]).len(), grants.len());
-    let lease = node.call("lease/timetolive", json!({"ID": 7, "keys": true})).await;
-    assert!(list(&lease["keys"]).iter().map(text).eq(keys));
 }
 
 /// A watcher beyond the limit gets the code on which clients resume, and the name of the setting.

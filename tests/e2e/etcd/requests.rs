@@ -1,50 +1,9 @@
-//! Bad and large requests, and what the endpoint does when it is short of memory or has no leader.
+//! Alarms, and what the endpoint does when it is short of memory or has no leader.
 
 use super::cluster::EtcdCluster;
-use super::gateway::{all_keys, events, list, number, revision};
+use super::gateway::{all_keys, list, revision};
 use crate::support::{Api, ShapeExt, in_time, one_node};
-use serde_json::{Value, json};
-
-fn puts(keys: impl IntoIterator<Item = String>, value: &str, lease: u64) -> Value {
-    let put = |key| json!({"request_put": {"key": key, "value": value, "lease": lease}});
-    json!({"success": Vec::from_iter(keys.into_iter().map(put))})
-}
-
-/// Bad input gets etcd's code and text, and changes nothing.
-#[tokio::test(flavor = "multi_thread")]
-async fn bad_input_gets_the_errors_of_etcd() {
-    let (_etcd, node) = EtcdCluster::start_one().await;
-    node.put("k", "1").await;
-    node.compact(node.put("k", "2").await).await;
-    node.call("lease/grant", json!({"ID": 1, "TTL": 600})).await;
-    let (compacted, future) =
-        ("mvcc: required revision has been compacted", "mvcc: required revision is a future revision");
-    for (method, request, code, text) in [
-        ("kv/range", json!({"key": "k", "revision": 2}), 11, compacted),
-        ("kv/range", json!({"key": "k", "revision": 4}), 11, future),
-        ("kv/range", json!({"key": "k", "sort_order": 3}), 3, "invalid sort option"),
-        ("kv/compaction", json!({"revision": 3}), 11, compacted),
-        ("kv/compaction", json!({"revision": 4}), 11, future),
-        ("kv/put", json!({}), 3, "key is not provided"),
-        ("kv/put", json!({"key": "k", "value": "x".repeat(1_700_000)}), 3, "request is too large"),
-        ("kv/put", json!({"key": "k", "lease": 2}), 5, "requested lease not found"),
-        ("kv/put", json!({"key": "new", "ignore_value": true}), 3, "key not found"),
-        ("kv/txn", puts((0..129).map(|key| key.to_string()), "", 0), 3, "too many operations in txn request"),
-        ("kv/txn", puts(["k".into(), "k".into()], "", 0), 3, "duplicate key given in txn request"),
-        ("lease/grant", json!({"ID": 1, "TTL": 600}), 9, "lease already exists"),
-        ("lease/grant", json!({"TTL": 9_000_000_001_u64}), 11, "too large lease TTL"),
-        ("lease/revoke", json!({"ID": 2}), 5, "requested lease not found"),
-    ] {
-        assert_eq!(node.refusal(method, request).await, (code, format!("etcdserver: {text}")), "{method}");
-    }
-    assert!(
-        node.refusal("kv/put", json!({"key": "k".repeat(8_001)})).await.1.contains("limit in a tree is 8000")
-    );
-    for body in ["{\"key\":", "[]", "{\"key\":\"?\"}", "{\"key\":\"aw==\",\"lease\":\"x\"}"] {
-        assert_eq!(Api::new(&node.address).send("POST /v3/kv/put", body).await.expect(400).json()["code"], 3);
-    }
-    assert_eq!(revision(&node.read_all().await), 3);
-}
+use serde_json::json;
 
 /// An alarm refuses new data until it is disarmed, also after a restart.
 #[tokio::test(flavor = "multi_thread")]
@@ -60,31 +19,6 @@ async fn an_alarm_blocks_writes() {
     listed["action"] = "DEACTIVATE".into();
     node.call("maintenance/alarm", listed).await;
     assert_eq!(node.put("k", "v").await, 4);
-}
-
-/// A lease ends in one revision, and each of thousands of watchers gets the deletion of its own key.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_lease_takes_thousands_of_watched_keys_at_once() {
-    const KEYS: u64 = 2_560;
-    let (_etcd, node) = EtcdCluster::start_one().await;
-    node.call("lease/grant", json!({"ID": 7, "TTL": 600})).await;
-    let mut stream = node.open_watch_stream().await.expect("it listens");
-    for first in (0..KEYS).step_by(128) {
-        node.call("kv/txn", puts((first..first + 128).map(|key| format!("k{key}")), "v", 7)).await;
-        for key in first..first + 128 {
-            stream.send(json!({"create_request": {"key": format!("k{key}")}})).await.expect("it is open");
-        }
-        for _ in 0..128 {
-            assert_eq!(stream.response().await["created"], true);
-        }
-    }
-    let revoked = revision(&node.call("lease/revoke", json!({"ID": 7})).await);
-    assert_eq!(revoked, 2 + KEYS / 128);
-    for id in 0..KEYS {
-        let response = stream.response().await;
-        let seen = Vec::from_iter(events(&response).into_iter().map(|it| (it.revision, it.key, it.value)));
-        assert_eq!((number(&response["watch_id"]), seen), (id, vec![(revoked, format!("k{id}"), None)]));
-    }
 }
 
 /// With little memory for requests, a node lists, watches and deletes more than fits into that as JSON.

@@ -1,10 +1,10 @@
 //! Pebble, an ACME authority for tests, with a DNS server that resolves every name to 127.0.0.1. Both listen on loopback.
 
 use super::certificates::certify;
-use super::wait::until;
 use serde_json::json;
 use std::fs::File;
 use tempfile::TempDir;
+use test_support::until;
 use tests::{Ports, http};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};

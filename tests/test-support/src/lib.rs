@@ -14,4 +14,4 @@ pub use dice::{Dice, printed_seed};
 pub use error_codes::assert_code_table;
 pub use paths::{in_package, output_folder, profile_folder, read_page};
 pub use rounds::{rounds, seed_of, seeds_from_env};
-pub use wait::{TEST_TIMEOUT, eventually, eventually_within};
+pub use wait::{TEST_TIMEOUT, eventually, eventually_within, in_time, until, until_some};

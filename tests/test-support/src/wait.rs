@@ -10,6 +10,8 @@ pub const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between polls of a condition.
 const PACE: Duration = Duration::from_millis(20);
 
+const BACKOFF_MAX: Duration = Duration::from_millis(250);
+
 /// Polls `look` until it returns a value.
 ///
 /// # Panics
@@ -36,6 +38,41 @@ where
         }
         assert!(Instant::now() < until, "waited {timeout:?} in vain until {what}");
         tokio::time::sleep(PACE).await;
+    }
+}
+
+/// Polls `look` until it returns a value. A poll costs a request or a process, so polls get rarer the longer the wait
+/// lasts; use [`eventually`] to catch a state that passes.
+pub async fn until_some<T, F: Future<Output = Option<T>>>(what: &str, mut look: impl FnMut() -> F) -> T {
+    let start = Instant::now();
+    eventually(what, || {
+        let poll = look();
+        async move {
+            let found = poll.await;
+            if found.is_none() {
+                tokio::time::sleep(BACKOFF_MAX.min(start.elapsed() / 4)).await;
+            }
+            found
+        }
+    })
+    .await
+}
+
+/// [`until_some`] for a condition.
+pub async fn until<F: Future<Output = bool>>(what: &str, mut condition: impl FnMut() -> F) {
+    until_some(what, || {
+        let holds = condition();
+        async move { holds.await.then_some(()) }
+    })
+    .await;
+}
+
+/// The result of `work`, which must end within [`TEST_TIMEOUT`].
+#[track_caller]
+pub fn in_time<T>(work: impl Future<Output = T>) -> impl Future<Output = T> {
+    let caller = std::panic::Location::caller();
+    async move {
+        tokio::time::timeout(TEST_TIMEOUT, work).await.unwrap_or_else(|_| panic!("timed out at {caller}"))
     }
 }
 

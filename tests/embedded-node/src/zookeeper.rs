@@ -1,9 +1,10 @@
 //! A raw client of ZooKeeper's protocol, and its requests in short.
 
-use super::{in_time, until_some};
 use bytes::Bytes;
 use std::io;
 use std::ops::{Deref, DerefMut};
+use test_support::{in_time, until_some};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use zookeeper_wire::{
     AclEntry, ConnectRequest, ErrorCode, MultiOperations, Request, Response, Stat, WatchEvent,
@@ -79,6 +80,14 @@ impl DerefMut for ZooKeeperConnection {
     fn deref_mut(&mut self) -> &mut Self::Target {
         &mut self.0
     }
+}
+
+pub async fn four_letter_word(address: &str, word: &str) -> String {
+    let (mut socket, mut answer) = (TcpStream::connect(address).await.expect("it listens"), String::new());
+    socket.write_all(word.as_bytes()).await.expect("it is sent");
+    socket.shutdown().await.expect("it is sent");
+    in_time(socket.read_to_string(&mut answer)).await.expect("an answer");
+    answer
 }
 
 pub fn new_session(timeout_ms: i32) -> ConnectRequest {

@@ -1,10 +1,10 @@
-//! Pipelines, limits and bad input. `differences` compares the replies to well-formed requests with ZooKeeper's.
+//! Pipelines, limits and bad input. `tests/e2e/zookeeper` compares the replies to well-formed requests with ZooKeeper's.
 
-use super::cluster::ZooKeeperCluster;
-use crate::support::zookeeper::*;
-use crate::support::{ClusterExt, ShapeExt, exchange, in_time, one_node, until};
+use super::start;
 use bytes::BytesMut;
 use client::tree::TreeCommand;
+use embedded_node::zookeeper::*;
+use test_support::{in_time, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use zookeeper_wire::create_mode::{PERSISTENT, PERSISTENT_SEQUENTIAL, TTL};
@@ -15,7 +15,7 @@ use zookeeper_wire::{
 /// Pipelined requests take effect in order, also around failures: each read shows the writes before it, and none after it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pipeline_keeps_its_order() {
-    let (_nodes, mut client) = ZooKeeperCluster::start_one().await;
+    let (_node, mut client) = start(&[]).await;
     client.succeed(create("/a", "", PERSISTENT)).await;
     let mut expected = Vec::new();
     for version in 0..600 {
@@ -41,7 +41,7 @@ async fn a_pipeline_keeps_its_order() {
 /// A parent with 50,000 children lists and counts them all. A `multi` beyond the limit fails whole.
 #[tokio::test(flavor = "multi_thread")]
 async fn many_children_are_listed() {
-    let (_nodes, mut client) = ZooKeeperCluster::start_one().await;
+    let (_node, mut client) = start(&[]).await;
     let creations = |count| multi(vec![create("/a/", "", PERSISTENT_SEQUENTIAL); count]);
     client.succeed(create("/a", "", PERSISTENT)).await;
     for _ in 0..4 {
@@ -65,7 +65,7 @@ async fn many_children_are_listed() {
 /// The largest request is stored, and read back many times at one revision. One more byte closes the connection, as in ZooKeeper.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_ends_below_one_mebibyte() {
-    let (nodes, mut client) = ZooKeeperCluster::start_one().await;
+    let (node, mut client) = start(&[]).await;
     client.succeed(create("/a", "", PERSISTENT)).await;
     let largest = vec![7; REQUEST_BYTES_MAX - 22];
     client.succeed(set("/a", &largest, -1)).await;
@@ -76,13 +76,13 @@ async fn a_request_ends_below_one_mebibyte() {
             && results.iter().all(|it| matches!(it, Ok((_, Response::Data(Some(it), _))) if *it == largest))
     );
     assert!(in_time(client.call(&set("/a", [&largest[..], &[7]].concat(), -1))).await.is_err());
-    assert_eq!(nodes.open(1).await.stat("/a").await.map(|stat| stat.version), Some(1));
+    assert_eq!(node.open_session().await.stat("/a").await.map(|stat| stat.version), Some(1));
 }
 
 /// What flotilla cannot store or would not enforce is refused, and leaves the connection open.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_not_supported_is_refused() {
-    let (_nodes, mut client) = ZooKeeperCluster::start_one().await;
+    let (_node, mut client) = start(&[]).await;
     let with_acl = |scheme: &str, id: String| {
         let acl = vec![AclEntry { scheme: scheme.into(), id, ..AclEntry::open() }];
         Request::Create { path: "/a".into(), data: None, acl, flags: PERSISTENT }
@@ -115,7 +115,7 @@ async fn what_is_not_supported_is_refused() {
 /// A body that is cut short gets MarshallingError. A frame without a header, of a negative length, or unfinished ends the connection.
 #[tokio::test(flavor = "multi_thread")]
 async fn truncated_frames_change_nothing() {
-    let (nodes, mut client) = ZooKeeperCluster::start_one().await;
+    let (node, mut client) = start(&[]).await;
     let mut whole = BytesMut::new();
     create("/a", "data", PERSISTENT).encode(1, &mut whole);
     for end in [&b"\0\0\0\x04\0\0\0\x01"[..], b"\xff\xff\xff\xfe", &whole[..whole.len() - 1]] {
@@ -125,7 +125,7 @@ async fn truncated_frames_change_nothing() {
         (12..whole.len())
             .for_each(|length| write_frame(&mut sent, |frame| frame.extend_from_slice(&whole[4..length])));
         let (mut socket, mut received) =
-            (TcpStream::connect(nodes.address(1)).await.expect("it listens"), Vec::new());
+            (TcpStream::connect(&node.address).await.expect("it listens"), Vec::new());
         socket.write_all(&[&sent, end].concat()).await.expect("it is sent");
         socket.shutdown().await.expect("it is sent");
         in_time(socket.read_to_end(&mut received)).await.expect("a gentle end");
@@ -141,11 +141,11 @@ async fn truncated_frames_change_nothing() {
 /// Without room, writes that add data get QuotaExceeded. New sessions and the deletions among them still succeed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_tree_takes_deletions() {
-    let (nodes, mut client) = ZooKeeperCluster::start_one().await;
+    let (node, mut client) = start(&[]).await;
     client.succeed(create("/a", "", PERSISTENT)).await;
-    let tree = nodes.cluster.patient_client().await.tree("zookeeper").expect("a valid name");
+    let tree = node.tree();
     tree.execute(&TreeCommand::SetWriteBlock { block: 1, is_set: true }).await.expect("it is set");
-    let mut client = nodes.open(1).await;
+    let mut client = node.open_session().await;
     [set("/a", "x", -1), delete("/a"), create("/b", "", PERSISTENT)]
         .iter()
         .for_each(|request| client.send(request));
@@ -158,11 +158,8 @@ async fn a_full_tree_takes_deletions() {
 #[tokio::test(flavor = "multi_thread")]
 async fn ttl_nodes_end_and_the_super_user_is_let_in() {
     // `printf super:secret | openssl sha1 -binary | base64`
-    let nodes = ZooKeeperCluster::start(
-        one_node().with(&["services.zookeeper.super_digest=super:lK75jTNcA+U9vtVEw5vB51mj/w4="]),
-    )
-    .await;
-    let (mut owner, mut other) = (nodes.open(1).await, nodes.open(1).await);
+    let (node, _) = start(&["super_digest=super:lK75jTNcA+U9vtVEw5vB51mj/w4="]).await;
+    let (mut owner, mut other) = (node.open_session().await, node.open_session().await);
     owner.succeed(auth("digest", "ada:one")).await;
     owner
         .succeed(Request::Create { path: "/a".into(), data: None, acl: creator_only(), flags: PERSISTENT })
@@ -173,24 +170,24 @@ async fn ttl_nodes_end_and_the_super_user_is_let_in() {
     }
     let acl = vec![AclEntry::open()];
     owner.succeed(Request::CreateTtl { path: "/t".into(), data: None, acl, flags: TTL, ttl_ms: 200 }).await;
-    until("it has ended", async || nodes.open(1).await.stat("/t").await.is_none()).await;
+    until("it has ended", async || node.open_session().await.stat("/t").await.is_none()).await;
 }
 
 /// The four-letter words report this node's clients and the tree.
 #[tokio::test(flavor = "multi_thread")]
 async fn monitors_get_their_figures() {
-    let (nodes, mut client) = ZooKeeperCluster::start_one().await;
+    let (node, mut client) = start(&[]).await;
     client.succeed(create("/a", "", PERSISTENT)).await;
     let zxid = client.succeed(get("/a", true)).await.stat().expect("a stat").czxid;
     client.succeed(Request::Ping {}).await;
-    let ask = async |word| exchange(nodes.address(1), word).await.expect("an answer");
+    let ask = async |word| four_letter_word(&node.address, word).await;
     assert_eq!(ask("ruok").await, "imok");
     let (stat, mntr) = (ask("stat").await, ask("mntr\n").await);
     assert!(stat.ends_with(&format!("Zxid: {zxid:#x}\nMode: leader\nNode count: 5\n")), "{stat}");
     assert!(stat.contains("recved=4,sent=4)") && stat.contains("Connections: 1\n"), "{stat}");
     assert!(["zk_watch_count\t1\n", "zk_znode_count\t5\n"].iter().all(|line| mntr.contains(line)), "{mntr}");
     assert!(ask("wchs").await.contains("not in the whitelist"));
-    let metrics = nodes.cluster.api(1).get("/v1/services/metrics").await.text();
+    let metrics = node.service_metrics().await;
     assert!(
         metrics.contains("flotilla_zookeeper_watchers 1\n") && metrics.contains("\"getData\""),
         "{metrics}"
@@ -200,10 +197,10 @@ async fn monitors_get_their_figures() {
 /// A `multiRead` shows all of a `multi` or none, also if its data takes several pages.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_multi_read_is_atomic() {
-    let (nodes, mut writer) = ZooKeeperCluster::start_one().await;
+    let (node, mut writer) = start(&[]).await;
     writer.succeed(multi(vec![create("/a", "", PERSISTENT), create("/b", "", PERSISTENT)])).await;
     writer.succeed(create("/large", vec![0; 600_000], PERSISTENT)).await;
-    let mut reader = nodes.open(1).await;
+    let mut reader = node.open_session().await;
     let writing = async {
         for version in 0..200 {
             writer.succeed(multi(vec![set("/a", "", version), set("/b", "", version)])).await;

@@ -1,8 +1,8 @@
 //! The order of events and replies, and watches across connections.
 
-use super::cluster::ZooKeeperCluster;
-use crate::support::zookeeper::*;
-use crate::support::{ClusterExt, in_time, until};
+use super::start;
+use embedded_node::zookeeper::*;
+use test_support::{in_time, until};
 use zookeeper_wire::EventKind::{ChildrenChanged, Created, DataChanged, Deleted};
 use zookeeper_wire::create_mode::{EPHEMERAL, PERSISTENT};
 use zookeeper_wire::{ErrorCode, EventKind, Request, WatchEvent};
@@ -18,12 +18,12 @@ fn paths(names: &[&str]) -> Vec<String> {
 /// A new connection is told what its one-shot watches have missed, and keeps the others.
 #[tokio::test(flavor = "multi_thread")]
 async fn watches_survive_a_reconnect() {
-    let (nodes, mut writer) = ZooKeeperCluster::start_one().await;
+    let (node, mut writer) = start(&[]).await;
     writer.succeed(multi(["/a", "/b", "/c", "/d"].map(|path| create(path, "", PERSISTENT)).into())).await;
-    let mut old = nodes.open(1).await;
+    let mut old = node.open_session().await;
     let relative_zxid = in_time(old.call(&sync())).await.expect("a reply").zxid;
     writer.succeed(multi(vec![set("/a", "", -1), delete("/b"), create("/c/x", "", PERSISTENT)])).await;
-    let mut client = ZooKeeperConnection::connect(nodes.address(1), &old.resumption(relative_zxid)).await;
+    let mut client = ZooKeeperConnection::connect(&node.address, &old.resumption(relative_zxid)).await;
     let (data, exist, child) =
         (paths(&["/a", "/b", "/c"]), paths(&["/c/x", "/n"]), paths(&["/a", "/b", "/c"]));
     let (persistent, recursive) = (paths(&["/p"]), paths(&["/d"]));
@@ -50,8 +50,8 @@ async fn watches_survive_a_reconnect() {
 /// A client that reads nothing while 20,000 znodes change then gets each event once, in order, but none of a znode it may not read.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_client_gets_every_event_that_it_may_see() {
-    let (nodes, mut writer) = ZooKeeperCluster::start_one().await;
-    let mut client = nodes.open(1).await;
+    let (node, mut writer) = start(&[]).await;
+    let mut client = node.open_session().await;
     client.succeed(Request::AddWatch { path: "/".into(), mode: 1 }).await;
     writer.succeed(auth("digest", "ada:one")).await;
     let names = Vec::from_iter((0..20_000).rev().map(|number| format!("/{number:0300}")));
@@ -73,9 +73,9 @@ async fn a_slow_client_gets_every_event_that_it_may_see() {
 /// One revision of many pages fires 30,000 watches, without a read of the history.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_revision_is_read_once_for_all_watches() {
-    let (nodes, mut owner) = ZooKeeperCluster::start_one().await;
+    let (node, mut owner) = start(&[]).await;
     let (mut client, names) =
-        (nodes.open(1).await, Vec::from_iter((0..30_000).map(|number| format!("/{number:0100}"))));
+        (node.open_session().await, Vec::from_iter((0..30_000).map(|number| format!("/{number:0100}"))));
     for part in names.chunks(5_000) {
         owner.succeed(multi(part.iter().map(|path| create(path, "", EPHEMERAL)).collect())).await;
     }
@@ -91,18 +91,18 @@ async fn a_large_revision_is_read_once_for_all_watches() {
     }
     owner.succeed(Request::CloseSession {}).await;
     assert!(client.take_events().await.into_iter().eq(names.iter().map(|path| event(Deleted, path))));
-    let metrics = nodes.cluster.api(1).get("/v1/services/metrics").await.text();
+    let metrics = node.service_metrics().await;
     assert!(metrics.contains("flotilla_zookeeper_history_reads_total 0\n"), "{metrics}");
 }
 
 /// A client that stops reading gets the rest of its events only while its session lasts.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backlog_of_events_outlasts_no_session() {
-    let (nodes, mut writer) = ZooKeeperCluster::start_one().await;
+    let (node, mut writer) = start(&[]).await;
     let (path, events) = (format!("/{}", "x".repeat(4_000)), 8_000);
     writer.succeed(create(&path, "", PERSISTENT)).await;
     let [mut slow, mut stopped] =
-        [nodes.open(1).await, ZooKeeperConnection::connect(nodes.address(1), &new_session(4_000)).await];
+        [node.open_session().await, ZooKeeperConnection::connect(&node.address, &new_session(4_000)).await];
     for (client, name) in [(&mut slow, "/slow"), (&mut stopped, "/stopped")] {
         client.succeed(Request::AddWatch { path: path.clone(), mode: 0 }).await;
         client.succeed(create(name, "", EPHEMERAL)).await;
@@ -110,7 +110,7 @@ async fn a_backlog_of_events_outlasts_no_session() {
     for _ in 0..events / 200 {
         writer.succeed(multi(vec![set(&path, "", -1); 200])).await;
     }
-    until("the session ends", async || nodes.open(1).await.stat("/stopped").await.is_none()).await;
+    until("the session ends", async || node.open_session().await.stat("/stopped").await.is_none()).await;
     while in_time(stopped.receive_any()).await.is_ok() {}
     assert!(stopped.events.len() < events);
     assert_eq!(slow.take_events().await.len(), events);

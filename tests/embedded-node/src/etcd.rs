@@ -1,11 +1,11 @@
-//! A client of the JSON gateway. Its messages have keys and values as text, and numbers as numbers.
+//! A client of etcd's JSON gateway. Its messages have keys and values as text, and numbers as numbers.
 
-use crate::support::{Api, in_time, until_some};
+use crate::http_client;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 use std::ops::RangeInclusive;
 use std::time::Duration;
-use tests::TEST_TIMEOUT;
+use test_support::{TEST_TIMEOUT, in_time, until_some};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::TcpStream;
 
@@ -31,10 +31,16 @@ pub struct Event {
 pub struct WatchStream(Lines<BufReader<TcpStream>>, String);
 
 impl Gateway {
+    /// The status and the text for a request that is sent as it is; `line` is like `GET /health`.
+    pub async fn http(&self, line: &str, body: &str) -> (u16, String) {
+        http_client::fetch(http_client::request(&self.address, line, self.token.as_deref()), body).await
+    }
+
     /// The response, or the error's body; that is `null` if there is none in time.
     pub async fn try_call(&self, method: &str, request: Value, timeout: Duration) -> Result<Value, Value> {
-        let sending = Api::new(&self.address).request(&format!("POST /v3/{method}")).timeout(timeout);
-        let sending = self.token.iter().fold(sending, |sending, token| sending.bearer_auth(token));
+        let sending =
+            http_client::request(&self.address, &format!("POST /v3/{method}"), self.token.as_deref())
+                .timeout(timeout);
         let response = sending.body(encode(request).to_string()).send().await.map_err(|_| Value::Null)?;
         let is_success = response.status().is_success();
         let body =
