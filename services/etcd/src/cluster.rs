@@ -1,6 +1,7 @@
 //! The services `Cluster` and `Maintenance`. A member is a node that serves this endpoint, and the leader is that of the tree's group.
 
 use crate::endpoint::{Call, EtcdEndpoint};
+use crate::health::{TreeGroupView, local_state};
 use crate::messages::{
     AlarmMember, AlarmRequest, AlarmResponse, Empty, HashKvRequest, HashKvResponse, HeaderResponse, KeyValue,
     Member, MemberListRequest, MemberListResponse, StatusResponse, if_positive,
@@ -46,6 +47,9 @@ pub(crate) async fn list_members(
     call: &Call<'_>,
     request: MemberListRequest,
 ) -> Result<MemberListResponse, Status> {
+    if request.linearizable && call.host.is_cut_off() {
+        return Err(Status::NO_LEADER);
+    }
     let consistency =
         if request.linearizable { Consistency::Follower } else { Consistency::Stale { lag_ms_max: None } };
     let (nodes, space) = (call.host.nodes().await?, call.host.space().with_consistency(consistency));
@@ -63,31 +67,36 @@ pub(crate) async fn list_members(
 }
 
 pub(crate) async fn status(call: &Call<'_>, _: Empty) -> Result<StatusResponse, Status> {
-    let (state, cluster) = (call.reader(true).state().await?, call.host.client().cluster().await?);
-    let group = cluster.group(cluster.group_of(cluster.shard_of(call.tree.routing_key())));
-    let leader = group.and_then(|group| group.leader);
-    let errors = [
-        leader.is_none().then_some(Status::NO_LEADER),
-        state.check_serving().err().map(Status::from),
-        (state.write_blocks > 0).then_some(Status::fixed(GrpcCode::ResourceExhausted, "alarm:NOSPACE")),
+    let (group, state) = (TreeGroupView::read(call).await?, local_state(call).await);
+    let (revision, bytes, blocks) =
+        state.as_ref().map_or((0, 0, 0), |it| (it.revision, it.bytes, it.write_blocks));
+    let blocks = if blocks > 0 { call.reader(true).write_blocks().await? } else { Vec::new() };
+    let alarms = group.space_alarms(call, blocks).await?;
+    let failures = [
+        group.leader.is_none().then_some(Status::NO_LEADER),
+        state.and_then(|state| state.check_serving().map_err(Status::from)).err(),
     ];
+    let errors = failures.into_iter().flatten().map(|status| status.message.into_owned());
     Ok(StatusResponse {
-        header: call.header(state.revision),
+        header: call.header(revision),
         version: SERVER_VERSION.into(),
-        db_size: state.bytes.cast_signed(),
-        db_size_in_use: state.bytes.cast_signed(),
-        leader: leader.map_or(0, |node| node.0),
-        raft_term: group.map_or(0, |group| group.term),
-        raft_index: state.revision,
-        raft_applied_index: state.revision,
-        errors: errors.into_iter().flatten().map(|status| status.message.into()).collect(),
+        db_size: bytes.cast_signed(),
+        db_size_in_use: bytes.cast_signed(),
+        leader: group.leader.unwrap_or(0),
+        raft_term: group.term,
+        raft_index: revision,
+        raft_applied_index: revision,
+        errors: errors.chain(alarms.into_iter().map(|id| format!("memberID:{id} alarm:NOSPACE "))).collect(),
     })
 }
 
-/// Only an operator raises an alarm. `NOSPACE` is a write block of the tree, whose number is the member's id.
+/// An operator's `NOSPACE` is a write block of the tree, whose number is the member's id. A full node's ends only when it has room.
 pub(crate) async fn alarm(call: &Call<'_>, request: AlarmRequest) -> Result<AlarmResponse, Status> {
     let members = match (request.action, request.alarm) {
-        (ALARM_GET, NO_ALARM | NO_SPACE_ALARM) => call.tree.write_blocks().await?,
+        (ALARM_GET, NO_ALARM | NO_SPACE_ALARM) => {
+            let (group, blocks) = (TreeGroupView::read(call).await?, call.tree.write_blocks().await?);
+            group.space_alarms(call, blocks).await?
+        }
         (ALARM_ACTIVATE | ALARM_DEACTIVATE, NO_SPACE_ALARM) => {
             let (block, is_set) = (request.member_id, request.action == ALARM_ACTIVATE);
             let outcome = call.writer()?.execute(&TreeCommand::SetWriteBlock { block, is_set }).await?;

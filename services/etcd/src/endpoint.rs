@@ -1,6 +1,8 @@
 //! What the calls at one port of a node share.
 
+use crate::cut_off::DismissedClients;
 use crate::messages::{HeaderResponse, ResponseHeader};
+use crate::monitoring_state::MonitoringState;
 use crate::settings::{CLIENT_AUTHORITY, PROGRESS_INTERVAL_MS, TXN_OPS_MAX, TreePort, WATCH_BYTES_MAX};
 use crate::status::Status;
 use access::{Caller, MemoryAccount, MemoryClass, PermissionTarget};
@@ -36,6 +38,8 @@ pub(crate) struct EtcdEndpoint {
     pub(crate) txn_ops_max: usize,
     pub(crate) request_memory: MemoryAccount,
     pub(crate) response_memory: MemoryAccount,
+    pub(crate) monitoring: MonitoringState,
+    pub(crate) dismissed_clients: DismissedClients,
     cluster_id: OnceLock<u64>,
     /// The highest revision in a response of this node.
     served_revision: AtomicU64,
@@ -81,6 +85,8 @@ impl EtcdEndpoint {
             txn_ops_max: host.custom_setting(&TXN_OPS_MAX),
             request_memory: host.memory().account("etcd requests", MemoryClass::Write),
             response_memory: host.memory().account("etcd responses", MemoryClass::Read),
+            monitoring: MonitoringState::default(),
+            dismissed_clients: DismissedClients::default(),
             cluster_id: OnceLock::new(),
             served_revision: AtomicU64::new(0),
         }

@@ -5,8 +5,10 @@ use crate::cluster::{CLUSTER_VERSION, SERVER_VERSION};
 use crate::endpoint::{Call, EtcdEndpoint};
 use crate::exchange::{Requests, ResponsePiece, ResponseSink, Responses};
 use crate::framing::Encoding;
+use crate::health::HealthCriteria;
 use crate::methods::{METHODS, Method, MethodKind, unknown_method};
 use crate::status::Status;
+use crate::{cut_off, metrics};
 use access::{BudgetHolder, Caller};
 use axum::body::Body;
 use axum::extract::{Request, State};
@@ -17,6 +19,7 @@ use axum::{Extension, Json};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, Stream, StreamExt, TryStreamExt, stream};
+use http_routes::MetricsText;
 use serde_json::json;
 use service_host::{
     HttpPeer, ListenerRoutes, LongPoll, RequestAuthorizer, ReservedBody, VerifiedCertificate,
@@ -26,6 +29,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 const REFERENCE: &str = "https://etcd.io/docs/v3.5/dev-guide/api_grpc_gateway/";
 
@@ -42,8 +46,11 @@ pub(crate) fn routes(endpoint: &Arc<EtcdEndpoint>) -> ListenerRoutes<()> {
             async || Json(json!({"etcdserver": SERVER_VERSION, "etcdcluster": CLUSTER_VERSION})),
             "The release of etcd whose API this is",
         )
-        .route("GET /health", report_health, "Whether a read succeeds")
+        .route("GET /health", report_health, "Whether a read succeeds and there is no alarm")
         .route("GET /readyz", report_health, "Whether a read succeeds")
+        .route("GET /readyz/linearizable_read", report_health, "Whether a read succeeds")
+        .route("GET /readyz/serializable_read", report_health, "Whether a read without a quorum succeeds")
+        .route("GET /metrics", report_metrics, "The metrics that etcd's alerts use")
         .route("GET /livez", async || "ok\n", "Whether the node runs");
     for method in METHODS {
         for path in method.gateway_paths {
@@ -64,13 +71,36 @@ async fn report_health(
     uri: Uri,
 ) -> Result<Response, Status> {
     authorizer.check_rate_limit()?;
-    let is_serializable =
-        uri.query().is_some_and(|query| query.split('&').any(|it| it == "serializable=true"));
-    let (status, reason) = match endpoint.serving_state(is_serializable).await {
-        Ok(_) => (StatusCode::OK, "".into()),
-        Err(status) => (StatusCode::SERVICE_UNAVAILABLE, status.message),
+    let has = |parameter: &str| uri.query().is_some_and(|query| query.split('&').any(|it| it == parameter));
+    let criteria = HealthCriteria {
+        needs_quorum: !(has("serializable=true")
+            || has("exclude=linearizable_read")
+            || uri.path().ends_with("/serializable_read")),
+        needs_space: uri.path() == "/health" && !has("exclude=NOSPACE"),
+    };
+    let (status, reason) = match criteria.check(&endpoint).await {
+        Ok(()) => (StatusCode::OK, String::new()),
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason),
     };
     Ok((status, Json(json!({"health": status.is_success().to_string(), "reason": reason}))).into_response())
+}
+
+/// As in etcd, a scraper needs what the port demands of every client, but no user.
+async fn report_metrics(
+    State(endpoint): State<Arc<EtcdEndpoint>>,
+    authorizer: RequestAuthorizer,
+    request: Request,
+) -> Result<Response, Status> {
+    let (head, _) = request.into_parts();
+    let is_open = authorizer.allows_anonymous() && endpoint.client_authority.is_none();
+    let mut scraper = access::Caller::Anybody;
+    if !is_open && head.extensions.get::<tls::ClientIdentity>().is_none() {
+        let token = access::token_from_headers(|name| head.headers.get(name).map(|value| value.as_bytes()));
+        let token = token.filter(|_| endpoint.host.authenticator().mode() != access::TokenMode::Off);
+        scraper = endpoint.host.identify(token.ok_or(Status::USER_EMPTY)?)?;
+    }
+    authorizer.authorize(&scraper)?;
+    Ok(([(CONTENT_TYPE, MetricsText::CONTENT_TYPE)], metrics::render_page(&endpoint).await?).into_response())
 }
 
 async fn serve_call(
@@ -80,6 +110,9 @@ async fn serve_call(
     authorizer: RequestAuthorizer,
     request: Request,
 ) -> Result<Response, Status> {
+    if endpoint.host.is_cut_off() && !method.is_diagnostic() {
+        return Ok(cut_off::broken_response());
+    }
     let mut caller = Caller::Nobody;
     if method.kind != MethodKind::Login {
         let has_certificate = request.extensions().get::<VerifiedCertificate>().is_some();
@@ -121,9 +154,10 @@ fn run_call(
         );
         let requests = Requests::new(body, Encoding::Json, &endpoint.request_memory);
         let responses = Responses { sink: &channel, encoding: Encoding::Json, account: &account };
-        if let Err(status) =
-            method.serve(&call, (requests, responses), authorizer.revoked(caller.clone())).await
-        {
+        let (began, mut count) = (Instant::now(), method.counters(&endpoint).start_call());
+        let result = method.serve(&call, (requests, responses), authorizer.revoked(caller.clone())).await;
+        count.record(&result, method.latency(began));
+        if let Err(status) = result {
             channel
                 .sender
                 .send(Err(status))

@@ -68,8 +68,21 @@ struct GrpcResponse<'a> {
 }
 
 pub(crate) async fn serve(endpoint: Arc<EtcdEndpoint>, mut socket: Connection) -> Result<(), Failure> {
+    if endpoint.host.is_cut_off() && endpoint.dismissed_clients.take(socket.peer().ip()) {
+        return Ok(());
+    }
     socket.outlast();
     let shared = GrpcConnection::new(endpoint, &socket);
+    if let Some(last_stream) = serve_calls(&shared, &mut socket).await? {
+        shared.endpoint.dismissed_clients.dismiss(&mut socket, last_stream).await?;
+    }
+    Ok(())
+}
+
+/// Returns the id of the last stream that it has served, if the client must be [sent away](crate::cut_off).
+async fn serve_calls(shared: &GrpcConnection, socket: &mut Connection) -> Result<Option<u32>, Failure> {
+    // The host closes all other connections when the node is cut off.
+    let (began_cut_off, mut last_stream) = (shared.endpoint.host.is_cut_off(), 0);
     let handshake = h2::server::Builder::new()
         .max_concurrent_streams(CALLS_MAX)
         // A client that closes cancels all its calls at once.
@@ -87,10 +100,14 @@ pub(crate) async fn serve(endpoint: Arc<EtcdEndpoint>, mut socket: Connection) -
             biased;
             Some(()) = calls.next() => {}
             accepted = poll_fn(|context| shared.record_closed_windows(connection.poll_accept(context))) => {
-                let Some((request, response)) = accepted.transpose()? else { return Ok(()) };
+                let Some((request, response)) = accepted.transpose()? else { return Ok(None) };
+                if began_cut_off && shared.must_dismiss(request.uri().path()) {
+                    return Ok(Some(last_stream));
+                }
+                last_stream = response.stream_id().as_u32();
                 calls.push(shared.serve_call(request, response));
             }
-            ended = &mut liveness => return ended,
+            ended = &mut liveness => return ended.map(|()| None),
             () = &mut stopping, if !is_stopping => {
                 is_stopping = true;
                 connection.graceful_shutdown();
@@ -128,6 +145,11 @@ impl GrpcConnection {
             holder,
             sending_calls: AtomicUsize::new(0),
         }
+    }
+
+    fn must_dismiss(&self, path: &str) -> bool {
+        self.endpoint.host.is_cut_off()
+            && METHODS.iter().any(|it| it.grpc_path == path && !it.is_diagnostic())
     }
 
     /// Follows each `poll` of the connection. That flushes the socket, which counts as progress even if a call still waits.
@@ -180,15 +202,16 @@ impl GrpcConnection {
                 })
                 .await
         };
+        let mut count = method.counters(&self.endpoint).start_call();
         let result = tokio::select! {
             biased;
             result = serving => result,
             () = poll_fn(|context| response.poll_reset(context)) => Err(Status::CANCELLED),
         };
+        let latency = method.latency(began);
+        count.record(&result, latency);
         let is_error = result.as_ref().is_err_and(|status| status.code != GrpcCode::Cancelled);
-        metrics
-            .get_or_init(|| self.endpoint.host.operation_metrics(method.name()))
-            .record(is_error, method.latency(began));
+        metrics.get_or_init(|| self.endpoint.host.operation_metrics(method.name())).record(is_error, latency);
         response.finish(StatusCode::OK, result);
     }
 

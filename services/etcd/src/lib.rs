@@ -11,6 +11,7 @@
 mod auth;
 mod authority;
 mod cluster;
+mod cut_off;
 mod election;
 mod endpoint;
 mod exchange;
@@ -19,12 +20,15 @@ mod framing;
 pub mod fuzzing;
 mod gateway;
 mod grpc;
+mod health;
 mod import;
 mod json;
 mod kv;
 mod lease;
 mod messages;
 mod methods;
+mod metrics;
+mod monitoring_state;
 mod page;
 mod pages;
 mod settings;
@@ -93,6 +97,7 @@ impl Service for Etcd {
             });
             let listener =
                 Listener::self_authenticating_http(port.listener, Right::Read, gateway::routes(&endpoint))
+                    .keep_port_open_when_cut_off()
                     .with_http2(endpoint.client_authority.clone(), move |_, connection| {
                         grpc::serve(endpoint.clone(), connection)
                     });

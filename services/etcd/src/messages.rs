@@ -229,6 +229,13 @@ messages! {
         errors: Vec<String> = 8 (string, repeated);
         db_size_in_use as "dbSizeInUse": i64 = 9 (int64);
     }
+    /// From gRPC's `health.proto`, like its response.
+    HealthCheckRequest {
+        service: String = 1 (string);
+    }
+    HealthCheckResponse {
+        status: i32 = 1 (int32);
+    }
     HashKvRequest {
         revision: i64 = 1 (int64);
     }

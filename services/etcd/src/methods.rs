@@ -1,11 +1,12 @@
 //! The API's methods, with their paths in gRPC and at the gateway.
 
-use crate::endpoint::Call;
+use crate::endpoint::{Call, EtcdEndpoint};
 use crate::exchange::{Requests, Responses};
 use crate::framing::{Encoding, check_transaction_parts};
 use crate::messages::Message;
+use crate::monitoring_state::MethodCallCounters;
 use crate::status::{GrpcCode, Status};
-use crate::{auth, cluster, election, kv, lease, watch};
+use crate::{auth, cluster, election, health, kv, lease, watch};
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
@@ -15,7 +16,7 @@ type Handler =
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MethodKind {
     Unary,
-    /// Unary, and open to callers without credentials.
+    /// Open to callers without credentials.
     Login,
     /// Unary, but it waits for other clients.
     Blocking,
@@ -69,6 +70,8 @@ macro_rules! method {
     };
 }
 
+const HEALTH_WATCH_PATH: &str = "/grpc.health.v1.Health/Watch";
+
 pub(crate) static METHODS: &[Method] = &[
     method!(Unbounded, "/etcdserverpb.KV/Range", ["kv/range"], kv::range),
     method!(Unary, "/etcdserverpb.KV/Put", ["kv/put"], kv::put),
@@ -101,6 +104,13 @@ pub(crate) static METHODS: &[Method] = &[
     method!(Unary, "/v3electionpb.Election/Leader", ["election/leader"], election::leader),
     method!(Stream, "/v3electionpb.Election/Observe", ["election/observe"], election::observe),
     method!(Unary, "/v3electionpb.Election/Resign", ["election/resign"], election::resign),
+    method!(Login, "/grpc.health.v1.Health/Check", [], health::check),
+    Method {
+        grpc_path: HEALTH_WATCH_PATH,
+        gateway_paths: &[],
+        kind: MethodKind::Login,
+        handler: |call, requests, responses| Box::pin(health::watch(call, requests, responses)),
+    },
 ];
 
 /// Parts of the lowercase paths of etcd's other methods, and the commands that replace them.
@@ -114,7 +124,22 @@ const REPLACEMENTS: [(&str, &str); 5] = [
 
 impl Method {
     pub(crate) fn name(&self) -> &'static str {
-        self.grpc_path.rsplit('/').next().unwrap_or_default()
+        match self.grpc_path {
+            HEALTH_WATCH_PATH => "HealthWatch",
+            path => path.rsplit('/').next().unwrap_or_default(),
+        }
+    }
+
+    /// Whether a node that is cut off serves it: gRPC's probes, and what `etcdctl endpoint status` calls.
+    pub(crate) fn is_diagnostic(&self) -> bool {
+        matches!(self.name(), "Check" | "HealthWatch" | "Status" | "MemberList" | "Authenticate")
+    }
+
+    pub(crate) fn counters<'a>(&self, endpoint: &'a EtcdEndpoint) -> &'a MethodCallCounters {
+        let create = || Vec::from_iter(METHODS.iter().map(|_| MethodCallCounters::default()));
+        let index =
+            METHODS.iter().position(|method| std::ptr::eq(method, self)).expect("all methods are listed");
+        &endpoint.monitoring.calls.get_or_init(create)[index]
     }
 
     /// Serves a call until its end, or until its token is `revoked`.
@@ -138,7 +163,8 @@ impl Method {
 
     /// The latency to record for a call that `began` then.
     pub(crate) fn latency(&self, began: Instant) -> Option<std::time::Duration> {
-        matches!(self.kind, MethodKind::Unary | MethodKind::Login).then(|| began.elapsed())
+        (matches!(self.kind, MethodKind::Unary | MethodKind::Login) && self.grpc_path != HEALTH_WATCH_PATH)
+            .then(|| began.elapsed())
     }
 }
 
