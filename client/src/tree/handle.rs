@@ -9,12 +9,15 @@ use common::sort::SortIndirect;
 use proto::{Code, Consistency};
 use trees::layout::TreeRoot;
 use trees::{
-    Comparison, Instruction, KeyCounterField, KeyRange, QueryKind, SPACE, TreeChange, TreeCommand,
-    TreeOutcome, TreePage, TreeQuery, TreeRefusal, TreeState,
+    Comparison, Instruction, KeyCounterField, KeyRange, PART_BYTES, QueryKind, SPACE, TreeChange,
+    TreeCommand, TreeEntry, TreeOutcome, TreePage, TreeQuery, TreeRefusal, TreeState, VALUE_BYTES_MAX,
 };
 
 /// The size of a page that may have many versions.
 pub(super) const PAGE_BYTES: u32 = 512 << 10;
+
+/// A larger command is staged in parts. This one fits the default of `raft.command_bytes_max`.
+const COMMAND_BYTES_MAX: usize = (2 << 20) - 512;
 
 /// So many of the longest keys fit the memory for one request on a small node.
 const FEW_KEYS_MAX: usize = 1 << 10;
@@ -142,9 +145,34 @@ impl Tree {
 
     /// Runs any command. It takes effect once, however often the client has to send it.
     pub async fn execute(&self, command: &TreeCommand<'_>) -> Result<TreeOutcome, TreeError> {
-        let bytes = command.encode().map_err(|error| Error::rejected(error.code, error.message))?.into();
+        match command.encode().ok().filter(|bytes| bytes.len() <= COMMAND_BYTES_MAX) {
+            Some(bytes) => self.send_command(bytes, command.adds_data()).await,
+            None => Box::pin(self.execute_staged(command)).await,
+        }
+    }
+
+    /// Sends one part at a time, so that other writes of the group pass between them.
+    async fn execute_staged(&self, command: &TreeCommand<'_>) -> Result<TreeOutcome, TreeError> {
+        let rejected = |error: proto::Error| Error::rejected(error.code, error.message);
+        let encoded = command.encode_for_staging().map_err(rejected)?;
+        let (upload, mut parts) = (self.client.core.shared.random.new_request_id(), 0);
+        for bytes in encoded.chunks(PART_BYTES) {
+            let part = TreeCommand::StagePart { upload, part: parts, bytes }.encode().map_err(rejected)?;
+            self.send_command(part, true).await?;
+            parts += 1;
+        }
+        let run = TreeCommand::RunStaged { upload, parts }.encode().map_err(rejected)?;
+        match self.send_command(run, true).await {
+            Err(TreeError::Refused(refusal @ TreeRefusal::PartsMissing)) => {
+                Err(Error::unavailable(refusal.to_string()).into())
+            }
+            outcome => outcome,
+        }
+    }
+
+    async fn send_command(&self, bytes: Vec<u8>, adds_data: bool) -> Result<TreeOutcome, TreeError> {
         let write =
-            AnyBatchOperation::TreeCommand { root: self.root.clone(), adds_data: command.adds_data(), bytes };
+            AnyBatchOperation::TreeCommand { root: self.root.clone(), adds_data, bytes: bytes.into() };
         match self.call(write).await? {
             AnyOperationReply::TreeOutcome(outcome) => Ok(outcome?),
             other => panic_on_unexpected_reply(&other),
@@ -206,7 +234,12 @@ impl Tree {
         }
     }
 
-    pub(super) async fn query(&self, query: &TreeQuery<'_>, bytes_max: u32) -> Result<TreePage, TreeError> {
+    /// A long value lacks its tails.
+    pub(super) async fn query_without_tails(
+        &self,
+        query: &TreeQuery<'_>,
+        bytes_max: u32,
+    ) -> Result<TreePage, TreeError> {
         let read = AnyBatchOperation::TreeQuery {
             root: self.root.clone(),
             bytes: proto::encode(query).into(),
@@ -221,6 +254,33 @@ impl Tree {
         };
         query.kind.check(&page.state)?;
         Ok(page)
+    }
+
+    pub(super) async fn query(&self, query: &TreeQuery<'_>, bytes_max: u32) -> Result<TreePage, TreeError> {
+        let mut page = self.query_without_tails(query, bytes_max).await?;
+        // A value with tails exceeds every page, so it is in the only row.
+        if let [TreeChange { entry, .. }] = &mut page.rows[..]
+            && entry.value.len() == VALUE_BYTES_MAX
+            && entry.value_bytes > VALUE_BYTES_MAX
+        {
+            Box::pin(self.read_tails(entry)).await?;
+        }
+        Ok(page)
+    }
+
+    /// Completes a long value. Its tails never change, and are purged with its version.
+    async fn read_tails(&self, entry: &mut TreeEntry) -> Result<(), TreeError> {
+        resize_metered(entry.value.len(), entry.value_bytes).await?;
+        let (client, mut value) = (self.monotonic().client, Vec::with_capacity(entry.value_bytes));
+        value.extend_from_slice(&entry.value);
+        for key in self.root().tail_keys(entry) {
+            value.extend_from_slice(&client.get(&key).await?.ok_or(TreeRefusal::Compacted)?.bytes);
+        }
+        // Slices would keep the page, with its part of the value.
+        entry.key = Bytes::copy_from_slice(&entry.key);
+        entry.attributes = Bytes::copy_from_slice(&entry.attributes);
+        entry.value = value.into();
+        Ok(())
     }
 
     async fn read_page(&self, read: AnyBatchOperation, bytes_max: u32) -> Result<TreePage, TreeError> {

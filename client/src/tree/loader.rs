@@ -51,6 +51,16 @@ impl TreeLoader {
         Ok(())
     }
 
+    /// Extends the value of the key that the previous call added.
+    #[doc(hidden)]
+    pub fn extend_last_value(&mut self, tail: &[u8]) {
+        if let Some((_, value, ..)) = self.keys.last_mut() {
+            let mut longer = Vec::from(std::mem::take(value));
+            longer.extend_from_slice(tail);
+            (*value, self.bytes) = (longer.into(), self.bytes + tail.len());
+        }
+    }
+
     /// Adds a lease, whose TTL starts when the load finishes.
     pub async fn add_lease(&mut self, lease: i64, ttl_ms: u64) -> Result<(), TreeError> {
         self.make_room(0).await?;

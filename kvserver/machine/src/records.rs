@@ -44,10 +44,12 @@ pub(super) const TREE_TOMBSTONE: u8 = b'g';
 pub(super) const TREE_FLOOR: u8 = b'f';
 /// The same for all trees of the shard, also future ones.
 pub(super) const ALL_TREES_FLOOR: u8 = b'o';
+/// Followed by a tree's space and the key of the timer that removes the record. Only the tree reads the value.
+pub(super) const TREE_SCRATCH: u8 = b'x';
 
 /// The kinds of records that are freed together with their space, in the order of freeing, which all replicas must share.
-pub(super) const FREED_WITH_SPACE: [u8; 7] =
-    [EXPIRY, SEQUENCE, LAST_CHANGE, TREE_STATE, TREE_TIMER, TREE_TOMBSTONE, TREE_FLOOR];
+pub(super) const FREED_WITH_SPACE: [u8; 8] =
+    [EXPIRY, SEQUENCE, LAST_CHANGE, TREE_STATE, TREE_TIMER, TREE_TOMBSTONE, TREE_FLOOR, TREE_SCRATCH];
 
 /// How long a coordinator has to finish a transaction before its shards' leaders do. Not part of the format.
 const COORDINATOR_GRACE_MS: u64 = 1_000;
@@ -287,6 +289,7 @@ fn is_valid_record(key: &[u8], record: &[u8]) -> bool {
         ATTACHED => record.is_empty() && rest.get(8..).is_some_and(is_user_space_key),
         EXPIRY => proto::decode::<KeyExpiryRule>(record).is_ok() && is_user_space_key(rest),
         TREE_STATE => trees::TreeState::decode(record).is_some() && is_user_space_key(rest),
+        TREE_SCRATCH => is_user_space_key(rest),
         TREE_TOMBSTONE => record.is_empty() && is_user_space_key(rest),
         SEQUENCE | TREE_TIMER | TREE_FLOOR => record.len() == 8 && is_user_space_key(rest),
         LAST_CHANGE => proto::decode::<LastWriterRecord>(record).is_ok() && is_user_space_key(rest),

@@ -6,8 +6,8 @@ use super::index::IndexEntry;
 use super::keys::SpaceShardKeyMap;
 use super::outcome::WriteOutcome;
 use super::records::{
-    ALL_TREES_FLOOR, DueExpiration, TREE_FLOOR, TREE_STATE, TREE_TIMER, TREE_TOMBSTONE, parse_be_u64,
-    parse_space_key, space_record_key,
+    ALL_TREES_FLOOR, DueExpiration, TREE_FLOOR, TREE_SCRATCH, TREE_STATE, TREE_TIMER, TREE_TOMBSTONE,
+    parse_be_u64, parse_space_key, space_record_key,
 };
 use super::revision_floor::{REVISION_FLOOR_MAX, REVISION_FLOOR_MIN, raise_shard_revision};
 use super::shard::Shard;
@@ -204,6 +204,14 @@ impl TreeStore for ShardTreeStore<'_> {
     fn set_timer(&mut self, timer: &[u8], after_ms: Option<u64>) {
         let due_ms = after_ms.map(|after_ms| self.now_ms.saturating_add(after_ms).to_be_bytes());
         self.set_system_record(TREE_TIMER, timer, due_ms.as_ref().map(|bytes| &bytes[..]));
+    }
+
+    fn scratch(&self, key: &[u8]) -> Option<&[u8]> {
+        self.shard.system_record(&space_record_key(TREE_SCRATCH, self.space, key))
+    }
+
+    fn set_scratch(&mut self, key: &[u8], value: Option<&[u8]>) {
+        self.set_system_record(TREE_SCRATCH, key, value);
     }
 
     fn shard_revision(&self) -> u64 {

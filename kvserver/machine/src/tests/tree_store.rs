@@ -164,3 +164,18 @@ fn a_dropped_space_leaves_no_tombstone() {
     assert!(harness.machine.shards[&S0].system_record(tombstone).is_none());
     assert!(!harness.machine.holds_dropped());
 }
+
+/// A snapshot carries the parts of a staged command, and then a value that exceeds the machine's own limit.
+#[test]
+fn snapshots_carry_a_staged_command() {
+    let (mut harness, value) = (MachineHarness::new(), &vec![7; 5 << 20][..]);
+    let put = TreeCommand::Transaction(vec![Instruction::Put { key: b"k", value, lease: None }]);
+    for (bytes, part) in put.encode_for_staging().unwrap().chunks(trees::PART_BYTES).zip(0..) {
+        run_tree_command(&mut harness, &TreeCommand::StagePart { upload: 1, part, bytes }).unwrap();
+    }
+    let deletion = TreeCommand::Transaction(vec![Instruction::Delete(KeyRange::ALL)]);
+    for command in [TreeCommand::RunStaged { upload: 1, parts: 11 }, deletion] {
+        harness = MachineHarness::over(loaded(&copy_chunks(&mut harness.machine, 1_000)));
+        assert_eq!(run_tree_command(&mut harness, &command), Some(1));
+    }
+}

@@ -117,6 +117,9 @@ impl FormatLevel {
     /// etcd's users and roles, which a node of level 4 would neither enforce nor protect.
     pub const ETCD_USERS: Self = Self(5);
 
+    /// Tree commands in several parts, tree values in several records, and comparisons with copied values.
+    pub const TREE_SCRATCH_RECORDS: Self = Self(5);
+
     /// The highest that this build reads.
     pub const LATEST: Self = Self::FILE_IDS;
 }

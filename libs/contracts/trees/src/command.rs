@@ -3,6 +3,8 @@
 use crate::entry::KeyCounters;
 use crate::key_range::KeyRange;
 use crate::layout::TreeRoot;
+use crate::limits::{LARGE_VALUE_BYTES_MAX, PART_BYTES, STAGED_PARTS_MAX};
+use crate::value_use::ValueUse;
 use crate::znodes::{BATCH_REQUESTS_MAX, ZnodeCommand, ZnodeOperation};
 use crate::{INSTRUCTIONS_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use bincode::{BorrowDecode, Decode, Encode};
@@ -91,6 +93,18 @@ pub enum TreeCommand<'a> {
     /// below this revision begins a new incarnation. Before [`FormatLevel::TREE_FLOORS`] it only opens the tree, and the amount is 0.
     #[doc(hidden)]
     RaiseFloor(u64),
+    /// Keeps a part of a command that is too large for one log entry, for a minute.
+    #[doc(hidden)]
+    StagePart { upload: u128, part: u8, bytes: &'a [u8] },
+    /// Removes the parts of an upload, and runs the command that they make up.
+    #[doc(hidden)]
+    RunStaged { upload: u128, parts: u8 },
+    /// Makes transactions keep a copy of the values that they write to these keys, for some seconds.
+    #[doc(hidden)]
+    CopyValues(Vec<KeyRange<&'a [u8]>>),
+    /// A transaction that depends on values. It is refused as changed only if a copy is missing.
+    #[doc(hidden)]
+    ValueTransaction(Vec<Instruction<'a>>, Vec<ValueUse<'a>>),
 }
 
 /// A step of a transaction. Branches only skip forward, so nesting needs no recursion.
@@ -201,11 +215,29 @@ impl<'a> TreeCommand<'a> {
     /// # Errors
     /// If it exceeds a limit.
     pub fn encode(&self) -> Result<Vec<u8>, Error> {
-        self.check_limits()?;
+        self.check_limits(VALUE_BYTES_MAX)?;
         let mut step = Vec::with_capacity(512);
         step.push(TREE_COMMAND_MARK);
         proto::encode_into(self, &mut step);
         Ok(step)
+    }
+
+    /// The bytes that the parts of a staged command make up.
+    ///
+    /// # Errors
+    /// If it exceeds a limit.
+    #[doc(hidden)]
+    pub fn encode_for_staging(&self) -> Result<Vec<u8>, Error> {
+        self.check_limits(LARGE_VALUE_BYTES_MAX)?;
+        let (bytes, limit) = (proto::encode(self), usize::from(STAGED_PARTS_MAX) * PART_BYTES);
+        check_size(Code::BatchTooLarge, "size of a command", bytes.len(), limit).map(|()| bytes)
+    }
+
+    /// `None` if no client stages these bytes.
+    pub(crate) fn decode_staged(bytes: &'a [u8]) -> Option<Self> {
+        let command: Self = proto::decode(bytes).ok()?;
+        let may_be_staged = !matches!(command, Self::RunStaged { .. } | Self::Delete);
+        (may_be_staged && command.check_limits(LARGE_VALUE_BYTES_MAX).is_ok()).then_some(command)
     }
 
     /// The command that `operation` carries, and its tree.
@@ -218,7 +250,7 @@ impl<'a> TreeCommand<'a> {
             return Err("the operation is no tree command".into());
         };
         let command: Self = proto::decode(message).map_err(|error| error.to_string())?;
-        command.check_limits().map_err(|error| error.message)?;
+        command.check_limits(VALUE_BYTES_MAX).map_err(|error| error.message)?;
         if adds_data != command.adds_data() {
             return Err("the tree command misstates whether it adds data".into());
         }
@@ -245,6 +277,10 @@ impl<'a> TreeCommand<'a> {
     pub fn level(&self) -> FormatLevel {
         match self {
             Self::Znodes(ZnodeCommand::WriteAll { .. }) => FormatLevel::WHOLE_ZNODE_BATCHES,
+            Self::StagePart { .. }
+            | Self::RunStaged { .. }
+            | Self::CopyValues(_)
+            | Self::ValueTransaction(..) => FormatLevel::TREE_SCRATCH_RECORDS,
             _ => FormatLevel::TREES,
         }
     }
@@ -252,26 +288,36 @@ impl<'a> TreeCommand<'a> {
     /// Whether a node that is short of memory or disk refuses it.
     pub fn adds_data(&self) -> bool {
         match self {
-            Self::Transaction(program) => program.iter().any(|step| matches!(step, Instruction::Put { .. })),
+            Self::StagePart { .. } | Self::RunStaged { .. } => true,
+            Self::Transaction(program) | Self::ValueTransaction(program, _) => {
+                program.iter().any(|step| matches!(step, Instruction::Put { .. }))
+            }
             Self::Znodes(command) => command.adds_data(),
             _ => matches!(self, Self::GrantLease { .. } | Self::Load { .. }),
         }
     }
 
-    fn check_limits(&self) -> Result<(), Error> {
+    fn check_limits(&self, value_bytes_max: usize) -> Result<(), Error> {
         let check_retention =
             |ms| require(ms == 0 || ms >= RETENTION_MS_MIN, "the retention must be 0 or at least 1 s");
         match *self {
-            Self::Transaction(ref program) => {
+            Self::StagePart { bytes, .. } => check_value(bytes, PART_BYTES),
+            Self::RunStaged { parts, .. } => {
+                require(parts <= STAGED_PARTS_MAX, "a command has too many parts")
+            }
+            Self::CopyValues(ref ranges) => {
+                check_size(Code::BatchTooLarge, "number of ranges", ranges.len(), INSTRUCTIONS_MAX)
+            }
+            Self::Transaction(ref program) | Self::ValueTransaction(ref program, _) => {
                 check_size(Code::BatchTooLarge, "number of instructions", program.len(), INSTRUCTIONS_MAX)?;
                 program.iter().try_for_each(|step| match step {
-                    Instruction::Put { key, value, .. } => check_entry(key, value),
+                    Instruction::Put { key, value, .. } => check_entry(key, value, value_bytes_max),
                     _ => Ok(()),
                 })
             }
             Self::Load { ref items, .. } => {
                 check_size(Code::BatchTooLarge, "number of items", items.len(), INSTRUCTIONS_MAX)?;
-                items.iter().try_for_each(LoadedItem::check_limits)
+                items.iter().try_for_each(|item| item.check_limits(value_bytes_max))
             }
             Self::GrantLease { lease, .. } => require(lease != 0, "a lease's id must not be 0"),
             Self::Znodes(ZnodeCommand::OpenSession { session, .. }) => {
@@ -285,7 +331,7 @@ impl<'a> TreeCommand<'a> {
                 check_size(Code::BatchTooLarge, "number of operations", operations, INSTRUCTIONS_MAX)?;
                 requests.iter().flatten().try_for_each(|operation| match operation {
                     ZnodeOperation::Create { data: Some(data), .. }
-                    | ZnodeOperation::SetData { data: Some(data), .. } => check_value(data),
+                    | ZnodeOperation::SetData { data: Some(data), .. } => check_value(data, value_bytes_max),
                     _ => Ok(()),
                 })
             }
@@ -302,7 +348,7 @@ impl<'a> TreeCommand<'a> {
 }
 
 impl LoadedItem<'_> {
-    fn check_limits(&self) -> Result<(), Error> {
+    fn check_limits(&self, value_bytes_max: usize) -> Result<(), Error> {
         let Self::Key { key, value, counters, attributes } = self else { return Ok(()) };
         let is_plausible = counters.created <= counters.modified
             && counters.modified > 0
@@ -311,7 +357,7 @@ impl LoadedItem<'_> {
         // They take the room that escaping would.
         let fits = attributes.is_empty() || attributes.len() <= KEY_BYTES_MAX && !key.contains(&0);
         require(fits, "a key's attributes are too long")?;
-        check_entry(key, value)
+        check_entry(key, value, value_bytes_max)
     }
 }
 
@@ -361,14 +407,14 @@ impl Relation {
     }
 }
 
-fn check_entry(key: &[u8], value: &[u8]) -> Result<(), Error> {
+fn check_entry(key: &[u8], value: &[u8], value_bytes_max: usize) -> Result<(), Error> {
     require(!key.is_empty(), "key is empty")?;
     check_size(Code::KeyTooLarge, "length of a key", key.len(), KEY_BYTES_MAX)?;
-    check_value(value)
+    check_value(value, value_bytes_max)
 }
 
-fn check_value(value: &[u8]) -> Result<(), Error> {
-    check_size(Code::ValueTooLarge, "length of a value", value.len(), VALUE_BYTES_MAX)
+fn check_value(value: &[u8], value_bytes_max: usize) -> Result<(), Error> {
+    check_size(Code::ValueTooLarge, "length of a value", value.len(), value_bytes_max)
 }
 
 fn check_size(code: Code, what: &str, size: usize, limit: usize) -> Result<(), Error> {

@@ -29,6 +29,7 @@ pub struct MemoryShard {
     pub(crate) records: Records,
     pub(crate) state: Option<Vec<u8>>,
     pub(crate) timers: BTreeMap<Vec<u8>, u64>,
+    pub(crate) scratch: Records,
     pub(crate) now_ms: u64,
     pub(crate) revision: u64,
     pub(crate) has_predecessor: bool,
@@ -148,7 +149,7 @@ impl MemoryShard {
 
     pub(crate) fn assert_consistent(&self) {
         let Some(state) = &self.state else {
-            return assert!(self.records.is_empty() && self.timers.is_empty());
+            return assert!(self.records.is_empty() && self.timers.keys().eq(self.scratch.keys()));
         };
         let state = TreeState::decode(state).expect("the state is valid");
         assert_eq!(
@@ -211,6 +212,15 @@ impl TreeStore for MemoryShard {
     fn set_timer(&mut self, timer: &[u8], after_ms: Option<u64>) {
         self.timers.remove(timer);
         self.timers.extend(after_ms.map(|ms| (timer.to_vec(), self.now_ms.saturating_add(ms))));
+    }
+
+    fn scratch(&self, key: &[u8]) -> Option<&[u8]> {
+        self.scratch.get(key).map(Vec::as_slice)
+    }
+
+    fn set_scratch(&mut self, key: &[u8], value: Option<&[u8]>) {
+        self.scratch.remove(key);
+        self.scratch.extend(value.map(|value| (key.to_vec(), value.to_vec())));
     }
 
     fn shard_revision(&self) -> u64 {

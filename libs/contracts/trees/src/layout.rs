@@ -7,11 +7,12 @@
 //! | `b` block (8) | | a write block |
 //! | `c` position (10) key | | a change, in the order of watches and of the purge |
 //! | `k` escaped key `00 00` inverted position (10) counters, attributes, the length of both (2) | the value | a version, the newest first; a deletion has no counters |
+//! | a version's record, part (1), `FF FF` | a part of the value | a *tail*: what exceeds [`VALUE_BYTES_MAX`](crate::VALUE_BYTES_MAX) |
 //! | `l` lease (8) | TTL in ms (8) | a lease |
 //!
 //! Numbers are big-endian, except the counters, which are bincode's. Escaping turns `00` into `00 FF`, and keeps the order.
 
-use crate::entry::{HistoryPosition, KeyCounters};
+use crate::entry::{HistoryPosition, KeyCounters, TreeEntry};
 use crate::key_range::KeyRange;
 use bincode::config::standard;
 use std::borrow::Cow;
@@ -24,6 +25,8 @@ const VERSION: u8 = b'k';
 const LEASE: u8 = b'l';
 
 const KEY_END: [u8; 2] = [0, 0];
+/// No version's counters and attributes have this length.
+const TAIL_END: [u8; 2] = [u8::MAX; 2];
 const POSITION_BYTES: usize = 10;
 
 /// What follows the key in a version's record, at most, without attributes.
@@ -112,6 +115,28 @@ impl<'a> TreeRoot<'a> {
         let (rest, counters) = rest.split_at(rest.len().checked_sub(u16::from_be_bytes(*length).into())?);
         let (rest, inverted_position) = rest.split_last_chunk()?;
         Some(VersionKey { escaped_key: rest.strip_suffix(&KEY_END)?, inverted_position, counters })
+    }
+
+    /// If this record is a tail: the record of its version, which its tails follow directly.
+    #[doc(hidden)]
+    pub fn tail_owner(self, record: &[u8]) -> Option<&[u8]> {
+        let (_, owner) = record.strip_suffix(&TAIL_END)?.split_last()?;
+        self.strip(VERSION, owner).map(|_| owner)
+    }
+
+    /// The version whose value this record holds, or holds a part of.
+    #[doc(hidden)]
+    pub fn parse_version_or_tail(self, record: &[u8]) -> Option<VersionKey<'_>> {
+        self.parse_version(self.tail_owner(record).unwrap_or(record))
+    }
+
+    /// The keys of the tails of a version, in order.
+    #[doc(hidden)]
+    pub fn tail_keys(self, entry: &TreeEntry) -> Vec<Vec<u8>> {
+        let owner =
+            self.version_key(&entry.key, entry.position(), Some((entry.counters, &entry.attributes[..])));
+        let parts = entry.value_bytes.saturating_sub(crate::VALUE_BYTES_MAX).div_ceil(crate::PART_BYTES);
+        (0..u8::MAX).take(parts).map(|part| tail_key(&owner, part)).collect()
     }
 
     #[doc(hidden)]
@@ -238,6 +263,10 @@ impl<'a> VersionKey<'a> {
     pub(crate) fn position(self) -> HistoryPosition {
         invert(decode_position(*self.inverted_position))
     }
+}
+
+pub(crate) fn tail_key(owner: &[u8], part: u8) -> Vec<u8> {
+    [owner, &[part], &TAIL_END].concat()
 }
 
 fn with_position(mut escaped: Vec<u8>, at: HistoryPosition) -> Vec<u8> {

@@ -32,13 +32,19 @@ mod state;
 mod store;
 #[cfg(test)]
 mod tests;
+mod value_use;
 mod writer;
 pub mod znodes;
 
 pub use command::{Comparison, Instruction, KeyCounterField, LoadedItem, Relation, TreeCommand};
 pub use entry::{HistoryPosition, KeyCounters, TreeChange, TreeEntry};
 pub use key_range::KeyRange;
-pub use limits::{INSTRUCTIONS_MAX, KEY_BYTES_MAX, PURGE_DELAY_MS, RETENTION_MS_DEFAULT, VALUE_BYTES_MAX};
+#[doc(hidden)]
+pub use limits::PART_BYTES;
+pub use limits::{
+    INSTRUCTIONS_MAX, KEY_BYTES_MAX, LARGE_VALUE_BYTES_MAX, PURGE_DELAY_MS, RETENTION_MS_DEFAULT,
+    VALUE_BYTES_MAX,
+};
 pub use outcome::{TreeOutcome, TreeRefusal};
 pub use page::TreePage;
 pub use query::{KeyLookup, QueryKind, TreeQuery, answer};
@@ -48,6 +54,8 @@ pub use state::{TreePhase, TreeState};
 pub use store::SkipRule;
 pub use store::{OrderedRecords, RawRecord, TreeStore};
 #[doc(hidden)]
+#[doc(hidden)]
+pub use value_use::{ValueComparison, ValueUse};
 pub use writer::record_floor;
 pub use writer::{apply, continue_above_shard, discard_version, fire_timer, report_outage};
 

@@ -58,10 +58,13 @@ pub enum TreeRefusal {
     /// See [`SessionTicket::epoch`](crate::znodes::SessionTicket::epoch).
     #[error("another connection has resumed the session")]
     SessionMoved = 14,
+    /// The parts of a large command took too long to arrive, or make up no command.
+    #[error("the parts of a large write expired before the last one arrived")]
+    PartsMissing = 15,
 }
 
 impl TreeRefusal {
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 14] = [
         Self::NoTree,
         Self::NotServing,
         Self::Compacted,
@@ -75,6 +78,7 @@ impl TreeRefusal {
         Self::Superseded,
         Self::WritesBlocked,
         Self::SessionMoved,
+        Self::PartsMissing,
     ];
 }
 

@@ -29,8 +29,9 @@ pub(crate) struct ScannedKey<'a, R: OrderedRecords + 'a> {
     pub(crate) skip_steps: usize,
 }
 
-/// Whether `record` is a version whose key has a later one.
+/// Whether `record` is a version, or the tail of one, whose key has a later one.
 pub fn is_superseded(records: &impl OrderedRecords, root: TreeRoot<'_>, record: &[u8]) -> bool {
+    let record = root.tail_owner(record).unwrap_or(record);
     root.parse_version(record).is_some_and(|version| {
         let mut versions = records.records_from(&root.sibling_bound(version, HistoryPosition::LATEST));
         versions.next().is_some_and(|newest| newest.key != record)
@@ -60,8 +61,21 @@ impl<'a, 'r, R: OrderedRecords> TreeReader<'a, 'r, R> {
         self.records_from(key).next().filter(|record| record.key == key)
     }
 
+    /// The lengths of their values include their tails.
     pub(crate) fn versions_from(self, bound: &[u8]) -> impl Iterator<Item = Version<'a, R>> + use<'a, 'r, R> {
-        self.records_from(bound).map_while(move |record| Some((self.root.parse_version(record.key)?, record)))
+        let mut records = self.records_from(bound);
+        std::iter::from_fn(move || {
+            let mut record = records.find(|record| self.root.tail_owner(record.key).is_none())?;
+            if record.value_bytes == crate::VALUE_BYTES_MAX {
+                record.value_bytes = self.whole_value_bytes(record.key);
+            }
+            Some((self.root.parse_version(record.key)?, record))
+        })
+    }
+
+    #[cold]
+    fn whole_value_bytes(self, version: &[u8]) -> usize {
+        self.records_under(version.to_vec()).map(|record| record.value_bytes).sum()
     }
 
     /// The versions of `key` up to `at`, the newest first.
@@ -137,15 +151,17 @@ impl<'a, 'r, R: OrderedRecords> TreeReader<'a, 'r, R> {
     ) -> Option<VersionKey<'a>> {
         let mut rule = |previous: &[u8], record: &[u8]| {
             *steps += 1;
-            let version =
-                self.root.parse_version(record).filter(|_| record < end && *steps < SKIP_STEPS_MAX)?;
-            match self.root.parse_version(previous) {
+            let version = self
+                .root
+                .parse_version_or_tail(record)
+                .filter(|_| record < end && *steps < SKIP_STEPS_MAX)?;
+            match self.root.parse_version_or_tail(previous) {
                 Some(newer) if newer.escaped_key == version.escaped_key => Some(0),
                 _ => version.is_deletion().then(|| version.position().revision),
             }
         };
         let complete_revision = at.revision.saturating_sub(u64::from(at.step < u16::MAX));
-        self.root.parse_version(self.records?.skip_records(from, complete_revision, &mut rule)?)
+        self.root.parse_version_or_tail(self.records?.skip_records(from, complete_revision, &mut rule)?)
     }
 
     /// The changes from the record `bound` on, each with its record's key.

@@ -66,6 +66,16 @@ pub trait TreeStore {
     /// Sets or stops a timer. The shard [fires](crate::fire_timer) it from then on, until it is set again or stopped.
     fn set_timer(&mut self, timer: &[u8], after_ms: Option<u64>);
 
+    /// A scratch record: bytes that are part of the state and always in memory, but in no backup. Its key is that of its timer.
+    #[doc(hidden)]
+    fn scratch(&self, _key: &[u8]) -> Option<&[u8]> {
+        None
+    }
+
+    /// Writes or removes it.
+    #[doc(hidden)]
+    fn set_scratch(&mut self, _key: &[u8], _value: Option<&[u8]>) {}
+
     /// The shard's own revision, which no tree's exceeds.
     fn shard_revision(&self) -> u64;
 

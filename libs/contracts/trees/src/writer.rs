@@ -4,22 +4,25 @@ mod compaction;
 mod incarnation;
 mod leases;
 mod loading;
+mod scratch;
 mod sessions;
 mod transaction;
+mod value_copies;
 mod znode_plan;
 mod znodes;
 
-use crate::RETENTION_MS_DEFAULT;
 use crate::command::TreeCommand;
 use crate::deletion_memory::deletion_bytes;
 use crate::entry::{HistoryPosition, KeyCounters};
-use crate::layout::{RootRecord, TreeRoot};
+use crate::layout::{RootRecord, TreeRoot, tail_key};
 use crate::outcome::{TreeOutcome, TreeRefusal};
 use crate::reader::TreeReader;
 use crate::state::{TreePhase, TreeState};
 use crate::store::TreeStore;
 use crate::znodes::ZnodeCommand;
+use crate::{PART_BYTES, RETENTION_MS_DEFAULT, VALUE_BYTES_MAX};
 use bincode::{BorrowDecode, Encode};
+use scratch::ScratchName;
 
 /// The most changes or records that one step of a purge or a deletion removes: about a millisecond's work.
 const REMOVED_PER_STEP_MAX: usize = 1_024;
@@ -35,6 +38,8 @@ enum Timer<'a> {
     Znode(&'a str),
     /// Extends the leases. None ends while this is set.
     Outage,
+    /// Removes a scratch record, also of a tree that does not exist.
+    Scratch(ScratchName<'a>),
 }
 
 /// A tree during one command.
@@ -60,6 +65,14 @@ pub fn apply(
 ) -> Result<TreeOutcome, TreeRefusal> {
     let mut tree = TreeWriter::new(store, root);
     match command {
+        // Only the whole command may create the tree, or be refused by it.
+        TreeCommand::StagePart { upload, part, bytes } => return Ok(tree.stage_part(*upload, *part, bytes)),
+        TreeCommand::RunStaged { upload, parts } => {
+            let bytes = tree.take_staged(*upload, *parts);
+            let command =
+                bytes.as_deref().and_then(TreeCommand::decode_staged).ok_or(TreeRefusal::PartsMissing)?;
+            return apply(store, root, &command);
+        }
         _ if tree.stored.is_some() => {}
         TreeCommand::Load { .. } | TreeCommand::FinishLoad { .. } => return Err(TreeRefusal::Superseded),
         TreeCommand::Delete | TreeCommand::DeleteWithTombstone
@@ -86,6 +99,7 @@ pub fn fire_timer(store: &mut impl TreeStore, key: &[u8]) -> usize {
         return 0;
     }
     store.set_timer(key, None);
+    store.set_scratch(key, None);
     let Some((root, timer)) = TreeRoot::split(key) else { return 0 };
     let mut tree = TreeWriter::new(store, root);
     let (Some(state), Ok(timer)) = (tree.stored, proto::decode(timer)) else { return 0 };
@@ -139,6 +153,7 @@ pub fn continue_above_shard(store: &mut impl TreeStore, root: TreeRoot<'_>) {
 /// keeps its place, without its data. Returns false if `record` is no version of a tree. The history is wrong afterwards, so this is only for the making of a backup.
 pub fn discard_version(store: &mut impl TreeStore, record: &[u8]) -> bool {
     let Some((root, _)) = TreeRoot::split(record) else { return false };
+    let record = root.tail_owner(record).unwrap_or(record);
     let mut tree = TreeWriter::new(store, root);
     let Some(version) = tree.stored.and(root.parse_version(record)) else { return false };
     let key = version.key();
@@ -169,7 +184,7 @@ impl<'w, S: TreeStore> TreeWriter<'w, S> {
     /// Returns [`TreeOutcome::has_succeeded`] and [`TreeOutcome::amount`].
     fn execute(&mut self, command: &TreeCommand<'_>) -> Result<(bool, u64), TreeRefusal> {
         match *command {
-            TreeCommand::Open => {}
+            TreeCommand::Open | TreeCommand::StagePart { .. } | TreeCommand::RunStaged { .. } => {}
             TreeCommand::BeginLoad { load, replaces } => self.begin_load(load, replaces)?,
             TreeCommand::Load { load, ref items } => self.load(load, items)?,
             TreeCommand::FinishLoad { load, revision, retention_ms } => {
@@ -191,6 +206,10 @@ impl<'w, S: TreeStore> TreeWriter<'w, S> {
             TreeCommand::Transaction(ref program) => {
                 return Ok((self.run_transaction(program)?, self.changes));
             }
+            TreeCommand::ValueTransaction(ref program, ref uses) => {
+                return Ok((self.run_value_transaction(program, uses)?, self.changes));
+            }
+            TreeCommand::CopyValues(ref ranges) => self.start_copying(ranges),
             TreeCommand::Znodes(ref command) => return Ok((true, self.run_session_command(command)?)),
             TreeCommand::Compact(revision) => self.compact(revision)?,
             TreeCommand::CompactAll => self.skip_to(self.state.revision + 1),
@@ -331,15 +350,31 @@ impl<'w, S: TreeStore> TreeWriter<'w, S> {
         self.set_record(self.root.key(), Some(&record.encode()));
     }
 
-    /// Returns whether the record existed.
+    /// Writes or removes a record with its tails. Returns whether it existed.
     fn set_record(&mut self, key: &[u8], value: Option<&[u8]>) -> bool {
+        let (head, rest) = value.map(|value| value.split_at(value.len().min(VALUE_BYTES_MAX))).unzip();
+        let (old, rest) = (self.set_single_record(key, head), rest.unwrap_or_default());
+        if old == Some(VALUE_BYTES_MAX) || !rest.is_empty() {
+            let mut tails = rest.chunks(PART_BYTES);
+            for part in 0..u8::MAX {
+                let tail = tails.next();
+                if self.set_single_record(&tail_key(key, part), tail).is_none() && tail.is_none() {
+                    break;
+                }
+            }
+        }
+        old.is_some()
+    }
+
+    /// Returns the length of the value that it had.
+    fn set_single_record(&mut self, key: &[u8], value: Option<&[u8]>) -> Option<usize> {
         debug_assert!(key.starts_with(self.root.key()), "a tree changes only records under its own root");
         let old = self.store.set_record(key, value);
         let [removed, added] = [old, value.map(<[u8]>::len)]
             .map(|length| length.map_or(0, |length| (key.len() + length) as u64));
         self.state.bytes = self.state.bytes.saturating_add(added).saturating_sub(removed);
         self.has_written |= value.is_some();
-        old.is_some()
+        old
     }
 
     fn set_timer(&mut self, timer: Timer<'_>, after_ms: Option<u64>) {

@@ -17,6 +17,7 @@ pub(crate) struct TreeData;
 #[derive(Default)]
 struct TreeRestorePlan {
     has_trees: bool,
+    has_long_values: bool,
 }
 
 impl DataKind for TreeData {
@@ -68,12 +69,21 @@ impl RestorePlan for TreeRestorePlan {
         space == SPACE
     }
 
-    fn collect(&mut self, space: &str, is_restored: bool, _key: &[u8], _value: &[u8]) {
+    fn collect(&mut self, space: &str, is_restored: bool, key: &[u8], _value: &[u8]) {
         self.has_trees |= is_restored && space == SPACE;
+        self.has_long_values |= is_restored
+            && space == SPACE
+            && TreeRoot::split(key).is_some_and(|(root, _)| root.tail_owner(key).is_some());
     }
 
     fn format_level(&self) -> FormatLevel {
-        if self.has_trees { FormatLevel::TREES } else { FormatLevel::FIRST }
+        if self.has_long_values {
+            FormatLevel::TREE_SCRATCH_RECORDS
+        } else if self.has_trees {
+            FormatLevel::TREES
+        } else {
+            FormatLevel::FIRST
+        }
     }
 }
 
@@ -127,5 +137,5 @@ async fn discard_version(client: &Client, record: &[u8]) -> Result<bool, TreeErr
 
 fn parse_version(record: &[u8]) -> Option<(TreeRoot<'_>, VersionKey<'_>)> {
     let (root, _) = TreeRoot::split(record)?;
-    Some((root, root.parse_version(record)?))
+    Some((root, root.parse_version_or_tail(record)?))
 }

@@ -22,7 +22,10 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         for at in path {
             let step = u16::try_from(at + 1).expect("a program's length was checked");
             match program[at] {
-                Instruction::Put { key, value, lease } => self.put(key, (value, None), lease, step),
+                Instruction::Put { key, value, lease } => {
+                    self.put(key, (value, None), lease, step);
+                    self.copy_value(key, value, step);
+                }
                 Instruction::Delete(range) => self.delete(range, step),
                 _ => {}
             }

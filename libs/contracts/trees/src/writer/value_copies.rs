@@ -1,0 +1,135 @@
+//! Lets a transaction that depends on values succeed however often others write them.
+//!
+//! Its client asks for copies, and then reads the values. When its transaction arrives, each key is either as the client read it, or
+//! was written since and has a copy. Nobody waits for anybody.
+
+use super::TreeWriter;
+use super::scratch::ScratchName;
+use crate::command::{Comparison, Instruction};
+use crate::entry::HistoryPosition;
+use crate::key_range::KeyRange;
+use crate::outcome::TreeRefusal;
+use crate::store::TreeStore;
+use crate::value_use::{ValueComparison, ValueUse};
+use crate::{KEY_BYTES_MAX, PART_BYTES};
+
+/// How long values are copied, and how long a copy lasts: longer than a request to etcd's endpoint.
+const COPY_TTL_MS: u64 = 10_000;
+
+/// The most ranges of several keys whose values are copied. Each put passes them.
+const COPIED_RANGES_MAX: usize = 64;
+
+impl<S: TreeStore> TreeWriter<'_, S> {
+    pub(super) fn start_copying(&mut self, ranges: &[KeyRange<&[u8]>]) {
+        self.set_scratch(ScratchName::AnyCopied, Some(&[]), COPY_TTL_MS);
+        let mut listed = Vec::new();
+        for range in ranges {
+            // Further bytes of a bound decide nothing.
+            match range.map(|bound| &bound[..bound.len().min(KEY_BYTES_MAX + 1)]) {
+                KeyRange::Key(key) => self.set_scratch(ScratchName::CopiedKey(key), Some(&[]), COPY_TTL_MS),
+                range => listed.push(range),
+            }
+        }
+        if !listed.is_empty() {
+            listed.extend(self.copied_ranges().into_iter().filter(|old| !ranges.contains(old)));
+            listed.truncate(COPIED_RANGES_MAX);
+            let encoded = proto::encode(&listed);
+            self.set_scratch(ScratchName::CopiedRanges, Some(&encoded), COPY_TTL_MS);
+        }
+    }
+
+    /// Follows the put at `step` of the next revision.
+    pub(super) fn copy_value(&mut self, key: &[u8], value: &[u8], step: u16) {
+        let is_copied = self.scratch(ScratchName::AnyCopied).is_some()
+            && (self.scratch(ScratchName::CopiedKey(key)).is_some()
+                || self.copied_ranges().iter().any(|range| range.contains(key)));
+        if is_copied {
+            let stamp = self.copy_stamp(HistoryPosition { revision: self.state.revision + 1, step });
+            for (bytes, part) in value.chunks(PART_BYTES).zip(0..) {
+                let copy = [&stamp[..], bytes].concat();
+                self.set_scratch(ScratchName::ValueCopy(key, part), Some(&copy), COPY_TTL_MS);
+            }
+        }
+    }
+
+    /// Returns whether its first condition held.
+    pub(super) fn run_value_transaction(
+        &mut self,
+        program: &[Instruction<'_>],
+        uses: &[ValueUse<'_>],
+    ) -> Result<bool, TreeRefusal> {
+        let (mut kept_values, mut kept_bytes) = (Vec::new(), 0);
+        let mut program = program.to_vec();
+        for &ValueUse { instruction, since, ref comparison } in uses {
+            // The read may be of an earlier incarnation.
+            self.state.check_unpurged(since).map_err(|_| TreeRefusal::Changed)?;
+            match (program.get_mut(instruction), comparison) {
+                (Some(Instruction::If { all, .. }), Some(comparison)) => {
+                    let holds = self.compare_values(comparison, since).ok_or(TreeRefusal::Changed)?;
+                    all.extend((!holds).then_some(Comparison::NEVER));
+                }
+                (Some(&mut Instruction::Put { key, .. }), None)
+                    if self.reader().current(key).is_some_and(|current| current.modified > since) =>
+                {
+                    let kept = self.copied_value(key).ok_or(TreeRefusal::Changed)?;
+                    kept_bytes += kept.len();
+                    kept_values.push((instruction, kept));
+                    // A small command must not write more than a large one could.
+                    if kept_bytes > crate::LARGE_VALUE_BYTES_MAX {
+                        return Err(TreeRefusal::Changed);
+                    }
+                }
+                _ => {}
+            }
+        }
+        for (instruction, kept) in &kept_values {
+            if let Instruction::Put { value, .. } = &mut program[*instruction] {
+                *value = kept.as_slice();
+            }
+        }
+        self.run_transaction(&program)
+    }
+
+    /// `None` if the result depends on a value that is unknown.
+    fn compare_values(&self, comparison: &ValueComparison<'_>, since: u64) -> Option<bool> {
+        let ValueComparison { range, relation, operand, ref failing_keys, has_more_failures } = *comparison;
+        let (mut has_keys, mut is_known) = (false, true);
+        for version in self.reader().current_keys(range) {
+            let key = version.key();
+            let holds = if version.position().revision > since {
+                self.copied_value(&key).map(|value| relation.holds_for(value[..].cmp(operand)))
+            } else if has_more_failures && failing_keys.last().is_none_or(|last| **last < *key) {
+                None
+            } else {
+                Some(!failing_keys.contains(&&key[..]))
+            };
+            if holds == Some(false) {
+                return holds;
+            }
+            (has_keys, is_known) = (true, is_known && holds.is_some());
+        }
+        is_known.then_some(has_keys)
+    }
+
+    /// The current value of a key that exists, if it has a copy.
+    fn copied_value(&self, key: &[u8]) -> Option<Vec<u8>> {
+        let (version, record) = self.reader().versions_of(key, HistoryPosition::LATEST).next()?;
+        let (stamp, mut value) =
+            (self.copy_stamp(version.position()), Vec::with_capacity(record.value_bytes));
+        for part in (0..u8::MAX).take(record.value_bytes.div_ceil(PART_BYTES)) {
+            value.extend_from_slice(
+                self.scratch(ScratchName::ValueCopy(key, part))?.strip_prefix(&stamp[..])?,
+            );
+        }
+        Some(value)
+    }
+
+    fn copied_ranges(&self) -> Vec<KeyRange<&[u8]>> {
+        self.scratch(ScratchName::CopiedRanges).and_then(|list| proto::decode(list).ok()).unwrap_or_default()
+    }
+
+    /// Ties a copy to one version.
+    fn copy_stamp(&self, at: HistoryPosition) -> Vec<u8> {
+        proto::encode(&(self.state.incarnation, at))
+    }
+}
