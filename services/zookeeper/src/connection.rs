@@ -3,16 +3,17 @@
 //! Any failure of the cluster closes it. That is ZooKeeper's one way to say that a write may or may not have taken effect, and makes
 //! the client try another node. There it resumes its session, which fences whatever is still under way here.
 
+mod admission;
 mod pipeline;
 mod read_kinds;
 mod reads;
 mod set_watches;
 mod writes;
 
-use crate::credentials::authenticate;
 use crate::endpoint::ZooKeeperEndpoint;
 use crate::four_letter_words;
 use crate::link::SessionLink;
+use crate::login_proof::LoginProof;
 use crate::operations::is_write;
 use crate::refusals::{FRAME_LENGTH, NO_TOKEN, refuse};
 use crate::session::Session;
@@ -31,7 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
-use trees::znodes::{BATCH_REQUESTS_MAX, Credentials};
+use trees::znodes::{AclIdentities, BATCH_REQUESTS_MAX};
 use zookeeper_wire::{ConnectRequest, ErrorCode, Request, Response};
 
 /// The time for the handshake's request.
@@ -44,7 +45,9 @@ struct ClientConnection<'a> {
     endpoint: &'a ZooKeeperEndpoint,
     link: SessionLink<'a>,
     auth: ConnectionAuth,
-    credentials: Credentials,
+    /// What has admitted the client, if that can be revoked.
+    proof: Option<LoginProof>,
+    credentials: AclIdentities,
     watches: WatchSet<'a>,
     response_memory: MemoryAccount,
     /// The most writes in the next command.
@@ -67,13 +70,25 @@ pub(crate) async fn serve(
     endpoint: Arc<ZooKeeperEndpoint>,
     mut connection: Connection,
 ) -> Result<(), Failure> {
+    if let Some(authority) = &endpoint.client_authority {
+        connection.request_client_certificate(authority);
+    }
     let mut first = Vec::new();
     timeout(HANDSHAKE_TIMEOUT, (&mut connection).take(4).read_to_end(&mut first)).await??;
+    let (peer, auth) = (connection.peer(), connection.pass());
+    let (subject, address) = (connection.client_identity().map(|it| it.subject), peer.ip().to_canonical());
+    let origin = LoginProof::Origin { subject: subject.clone(), address };
+    // `ruok` needs no tokens, so a failure to check them counts only below.
+    let is_admitted_by_origin = if auth.is_good() { Ok(false) } else { origin.admit(&auth) };
     if first.len() == 4 && first.iter().all(u8::is_ascii_lowercase) {
         return Box::pin(four_letter_words::answer(&endpoint, connection, first)).await;
     }
     connection.put_back(&first);
-    let (peer, auth) = (connection.peer(), connection.pass());
+    let proof = is_admitted_by_origin?.then_some(origin);
+    let mut credentials = AclIdentities::default();
+    if endpoint.has_all_acl_schemes() {
+        (credentials.x509, credentials.address) = (subject, Some(address));
+    }
     let response_memory = endpoint.response_memory.with_holder(connection.holder());
     let (id, statistics) = endpoint.statistics.add_connection(peer);
     scopeguard::defer! { endpoint.statistics.remove_connection(id); }
@@ -84,7 +99,8 @@ pub(crate) async fn serve(
     let mut client = ClientConnection {
         endpoint: &endpoint,
         auth,
-        credentials: Credentials::default(),
+        proof,
+        credentials,
         watches: WatchSet::new(&endpoint, peer, session.incarnation),
         link: SessionLink::new(socket, session, &endpoint.tree),
         response_memory,
@@ -93,6 +109,9 @@ pub(crate) async fn serve(
         peer,
         answered: Vec::new(),
     };
+    if !Box::pin(client.await_login()).await? {
+        return Ok(());
+    }
     client.run().await
 }
 
@@ -327,9 +346,7 @@ impl ClientConnection<'_> {
         scheme: &str,
         credential: &[u8],
     ) -> Result<bool, Failure> {
-        let super_digest = self.endpoint.super_digest.as_deref();
-        let is_accepted =
-            authenticate((&self.auth, &mut self.credentials), scheme, credential, super_digest)?;
+        let is_accepted = self.add_auth(scheme, credential).await?;
         if self.auth.is_good() {
             self.link.keep_alive().await?;
         }
@@ -338,11 +355,12 @@ impl ClientConnection<'_> {
     }
 
     fn identities(&self) -> Response {
-        let users = self.credentials.digests.iter().filter_map(|id| id.split(':').next());
-        let address = ("ip".to_owned(), self.peer.ip().to_string());
-        Response::Identities(
-            [address].into_iter().chain(users.map(|user| ("digest".into(), user.into()))).collect(),
-        )
+        let mut users = vec![("ip".to_owned(), self.peer.ip().to_canonical().to_string())];
+        for (scheme, id) in self.credentials.authenticated() {
+            let user = id.split_once(':').filter(|_| scheme == "digest").map_or(id, |(user, _)| user);
+            users.push((scheme.into(), user.into()));
+        }
+        Response::Identities(users)
     }
 
     /// The same without events.

@@ -4,9 +4,10 @@ use crate::event_hub::{EventHub, EventHubState};
 use crate::listing::ChildLister;
 use crate::refusals::{BEHIND_HISTORY, refuse};
 use crate::renewal_budget::RenewalBudgets;
+use crate::revocations::RevokedSessionCloser;
 use crate::settings::{
-    SESSION_TIMEOUT_MS_MAX, SESSION_TIMEOUT_MS_MIN, SUPER_DIGEST, SessionTimeout, SuperDigest,
-    WATCH_BYTES_MAX, default_watch_bytes,
+    CLIENT_AUTHORITY, SESSION_TIMEOUT_MS_MAX, SESSION_TIMEOUT_MS_MIN, SUPER_DIGEST, SessionTimeout,
+    SuperDigest, WATCH_BYTES_MAX, default_watch_bytes,
 };
 use crate::statistics::NodeStatistics;
 use crate::znode_reader::{ReadFloor, ZnodeBatch, ZnodeLookup, read_znodes};
@@ -48,6 +49,8 @@ pub(crate) struct ZooKeeperEndpoint {
     pub(crate) znode_reads: SharedReads<ZnodeBatch>,
     pub(crate) statistics: NodeStatistics,
     pub(crate) renewal_budgets: Mutex<RenewalBudgets>,
+    pub(crate) revocations: RevokedSessionCloser,
+    pub(crate) client_authority: Option<tls::ClientAuthority>,
     pub(crate) super_digest: Option<String>,
     pub(crate) request_memory: MemoryAccount,
     pub(crate) response_memory: MemoryAccount,
@@ -80,6 +83,8 @@ impl ZooKeeperEndpoint {
             tree,
             statistics: NodeStatistics::new(host),
             renewal_budgets: Mutex::default(),
+            revocations: RevokedSessionCloser::default(),
+            client_authority: host.client_authority(&CLIENT_AUTHORITY),
             super_digest: host.custom_setting::<SuperDigest>(&SUPER_DIGEST).0,
             request_memory: host.memory().account("zookeeper requests", MemoryClass::Write),
             response_memory: host.memory().account("zookeeper responses", MemoryClass::Read),
@@ -134,6 +139,11 @@ impl ZooKeeperEndpoint {
                 .fetch_or(level >= Some(FormatLevel::WHOLE_ZNODE_BATCHES), Ordering::Relaxed);
         }
         self.runs_whole_batches.load(Ordering::Relaxed)
+    }
+
+    /// Only the command for whole batches carries identities other than digests.
+    pub(crate) fn has_all_acl_schemes(&self) -> bool {
+        self.runs_whole_batches()
     }
 
     /// Why the connection of `peer` closes after a failed read of the past.

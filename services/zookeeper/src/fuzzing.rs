@@ -24,7 +24,7 @@ pub fn check(input: &[u8]) {
         assert_eq!(Request::decode(take(&mut output)), Ok((xid, Ok(request.clone()))));
         if is_write(&request) {
             let credentials = Credentials { digests: vec!["user:digest".into()], is_super: false };
-            let requests = vec![CompiledWrite::new(&request, &credentials, true).operations];
+            let requests = vec![CompiledWrite::new(&request, &(&credentials).into(), true).operations];
             let write = ZnodeCommand::Write {
                 ticket: SessionTicket { session: 1, epoch: 1 },
                 credentials,

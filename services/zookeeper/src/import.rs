@@ -2,6 +2,7 @@
 //!
 //! ZooKeeper gives its clients no snapshot. But versions only grow, so what two walks find alike was there, whole, between them.
 
+mod logins;
 mod source;
 
 use crate::endpoint::{RETENTION_MS, TREE};
@@ -87,6 +88,12 @@ pub(crate) async fn run(
     // What the source hides, or flotilla cannot store, must show before the tree is emptied.
     let first = walk(&mut source, None).await?;
     print_note(&format!("the source has {} persistent znodes", first.len() - 1));
+    // Only an admin may list the tokens.
+    let tokens = RouteCall::get("/v1/tokens").send(&client).await.ok();
+    for note in logins::describe_missing_logins(&mut first.values().flat_map(|(_, acl)| acl), tokens.as_ref())
+    {
+        print_note(&note);
+    }
     // The endpoint has served its clients during the walk.
     check_target(&tree, source_session, args.replace).await?;
     let loader = tree.begin_load(rand::random_range(1..u64::MAX), true).await?;
@@ -143,17 +150,6 @@ impl ZnodeImport {
     }
 
     async fn load_directories(&mut self) -> Result<(), Failure> {
-        let mut unmatched = self
-            .copied
-            .iter()
-            .filter(|(_, (_, acl))| acl.iter().any(|it| !it.is_for_anyone() && it.scheme != "digest"));
-        if let Some((path, _)) = unmatched.next() {
-            print_note(&format!(
-                "the ACLs of {} znodes, such as {}, have schemes other than world and digest; those entries match no client here",
-                1 + unmatched.count(),
-                escape_line(path)
-            ));
-        }
         for (path, (stat, acl)) in &self.copied {
             let initial = ZnodeDirectory::initial(path);
             let mut directory = ZnodeDirectory {

@@ -21,16 +21,20 @@ pub mod fuzzing;
 mod import;
 mod link;
 mod listing;
+mod login_proof;
 mod operations;
 mod page;
 mod refusals;
 mod renewal_budget;
+mod revocations;
+mod sasl;
 mod session;
 mod settings;
 mod socket;
 mod statistics;
 #[cfg(test)]
 mod tests;
+mod token_digests;
 mod watch_table;
 mod watches;
 mod znode_reader;
@@ -44,6 +48,9 @@ use service_host::{
 use std::sync::Arc;
 
 const LISTENER: &str = "clients";
+
+/// A second port for clients without TLS, which opens only if `listen` names it.
+const PLAIN_LISTENER: &str = "plain";
 
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {
@@ -102,11 +109,21 @@ impl Service for ZooKeeper {
             endpoint.hub.run_feed().await;
             Ok(())
         });
-        let listener = Listener::tcp(LISTENER, Right::Read, move |_, socket| {
-            connection::serve(endpoint.clone(), socket)
+        let revocations = with_state(&endpoint, async |endpoint, _| {
+            endpoint.revocations.run(&endpoint.tree).await;
+            Ok(())
         });
-        Parts::new()
-            .listener(listener.asking_itself())
+        let listener = |name: &'static str| {
+            let endpoint = endpoint.clone();
+            Listener::tcp(name, Right::Read, move |_, socket| connection::serve(endpoint.clone(), socket))
+                .asking_itself()
+        };
+        let mut parts = Parts::new().listener(listener(LISTENER));
+        if host.names_door(PLAIN_LISTENER) {
+            parts = parts.listener(listener(PLAIN_LISTENER));
+        }
+        parts
+            .task(Task::on_every_node("revocations", revocations).survive_pauses())
             .task(Task::on_every_node("watches", feed).survive_pauses())
             .page(page::console_page())
     }

@@ -3,7 +3,7 @@
 
 use crate::credentials::resolve_acl;
 use trees::INSTRUCTIONS_MAX;
-use trees::znodes::{AclEntry, Credentials, ZnodeError, ZnodeKind, ZnodeOperation, is_valid_path};
+use trees::znodes::{AclEntry, AclIdentities, ZnodeError, ZnodeKind, ZnodeOperation, is_valid_path};
 use zookeeper_wire::{Request, create_mode};
 
 /// The longest TTL, as in ZooKeeper.
@@ -40,7 +40,7 @@ pub(crate) fn is_write(request: &Request) -> bool {
 }
 
 impl<'a> CompiledWrite<'a> {
-    pub(crate) fn new(request: &'a Request, credentials: &Credentials, may_write: bool) -> Self {
+    pub(crate) fn new(request: &'a Request, credentials: &AclIdentities, may_write: bool) -> Self {
         let mut write = Self { operations: Vec::new(), growth_bytes: 0 };
         for part in request.operations() {
             let operation = match write.compile(part, credentials) {
@@ -61,7 +61,7 @@ impl<'a> CompiledWrite<'a> {
     fn compile(
         &mut self,
         request: &'a Request,
-        credentials: &Credentials,
+        credentials: &AclIdentities,
     ) -> Result<ZnodeOperation<'a>, ZnodeError> {
         match request {
             Request::Create { path, data, acl, flags }
@@ -93,7 +93,7 @@ impl<'a> CompiledWrite<'a> {
     fn resolve_acl(
         &mut self,
         acl: &[AclEntry],
-        credentials: &Credentials,
+        credentials: &AclIdentities,
     ) -> Result<Vec<AclEntry>, ZnodeError> {
         if matches!(acl, [only] if only.is_open()) {
             return Ok(Vec::new());

@@ -31,7 +31,13 @@ pub(crate) const FUTURE_ZXID: Refusal<'static> = Refusal {
 
 pub(crate) const NO_TOKEN: Refusal<'static> = Refusal {
     reason: "a session has no valid token",
-    remedy: "make the client send a token with addauth before its other requests",
+    remedy: "make the client send a token with addauth, or give a token its login: see `flotilla token create --help`",
+    ..FUTURE_ZXID
+};
+
+pub(crate) const WRONG_SASL_LOGIN: Refusal<'static> = Refusal {
+    reason: "a SASL login is wrong, or is not DIGEST-MD5",
+    remedy: "choose its user and password with `flotilla token create --zookeeper-login-from`",
     ..FUTURE_ZXID
 };
 

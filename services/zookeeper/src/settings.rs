@@ -8,8 +8,12 @@ use std::str::FromStr;
 /// The longest session timeout that can be set: a day.
 const TIMEOUT_MS_MAX: u32 = 24 * 3_600_000;
 
-pub(crate) const ALL: [CustomSetting; 4] =
-    [SESSION_TIMEOUT_MS_MIN, SESSION_TIMEOUT_MS_MAX, SUPER_DIGEST, WATCH_BYTES_MAX];
+pub(crate) const ALL: [CustomSetting; 5] =
+    [CLIENT_AUTHORITY, SESSION_TIMEOUT_MS_MIN, SESSION_TIMEOUT_MS_MAX, SUPER_DIGEST, WATCH_BYTES_MAX];
+
+pub(crate) const CLIENT_AUTHORITY: CustomSetting = CustomSetting::client_authority(
+    "PEM file with the CAs of client certificates. A certificate gives an x509 identity, and stands for the token that has chosen its subject.",
+);
 
 pub(crate) const SESSION_TIMEOUT_MS_MIN: CustomSetting = CustomSetting::new::<SessionTimeout>(
     "session_timeout_ms_min",

@@ -1,5 +1,7 @@
 //! A connection's frames, within the node's memory for requests.
 
+mod lookahead;
+
 use crate::statistics::ConnectionStatistics;
 use access::{MemoryAccount, Reservation};
 use bytes::{BufMut, Bytes, BytesMut};

@@ -17,7 +17,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::Notify;
 use tree_watches::FeedPosition;
-use trees::znodes::{Credentials, Permissions};
+use trees::znodes::{AclIdentities, Permissions};
 use zookeeper_wire::EventKind;
 
 pub(crate) struct WatchSet<'a> {
@@ -85,7 +85,7 @@ impl<'a> WatchSet<'a> {
         &mut self,
         target: Option<u64>,
         link: &mut SessionLink<'_>,
-        credentials: &Credentials,
+        credentials: &AclIdentities,
     ) -> Result<(), Failure> {
         let through = match target {
             Some(target) => target,
@@ -111,7 +111,7 @@ impl<'a> WatchSet<'a> {
         &mut self,
         through: u64,
         link: &mut SessionLink<'_>,
-        credentials: &Credentials,
+        credentials: &AclIdentities,
     ) -> Result<(), Failure> {
         let mut has_sent = false;
         while let Some(WatchBacklog { first, head }) = self.backlog(through)? {
@@ -143,7 +143,7 @@ impl<'a> WatchSet<'a> {
         &mut self,
         through: u64,
         link: &mut SessionLink<'_>,
-        credentials: &Credentials,
+        credentials: &AclIdentities,
     ) -> Result<(), Failure> {
         let (endpoint, peer) = (self.endpoint, self.peer);
         let selecting = async {
@@ -171,7 +171,7 @@ impl<'a> WatchSet<'a> {
         &self,
         fired: &mut Vec<FiredWatch>,
         page: &EventPage,
-        credentials: &Credentials,
+        credentials: &AclIdentities,
     ) -> Result<(), TreeError> {
         let checked = Vec::from_iter(fired.iter().filter(|it| it.is_persistent).map(|it| it.index));
         if checked.is_empty() {
@@ -189,7 +189,7 @@ impl<'a> WatchSet<'a> {
         let mut znodes = found.1.iter();
         fired.retain(|watch| {
             !watch.is_persistent
-                || matches!(znodes.next(), Some(Some(it)) if it.znode.permits(credentials, Permissions::READ))
+                || matches!(znodes.next(), Some(Some(it)) if it.znode.grants(credentials, Permissions::READ))
         });
         Ok(())
     }

@@ -5,6 +5,7 @@
 //! | the path with its last `/` doubled, as in `/a//b`; `root` | the data | [`ZnodeAttributes`] |
 //! | `dir:` and the path | | [`ZnodeDirectory`]; absent while that is the default |
 //! | `session:` and the id in hexadecimal | | [`SessionAttributes`] |
+//! | `digests:` and a token's name | the digest ids of its secrets, as a JSON array | |
 //! | `failures`, only in the history | see [`ZnodeBatchOutcome::failure_record`] | |
 //!
 //! So a znode's children share one prefix, and its descendants another. A zxid is a revision, and a session is a lease. A new child
@@ -12,11 +13,15 @@
 
 mod acl;
 mod command;
+mod identities;
 mod kind;
 mod outcome;
 
 pub use acl::{ACL_BYTES_MAX, AclEntry, Credentials, Permissions};
 pub use command::{SessionTicket, ZnodeCommand, ZnodeError, ZnodeOperation};
+pub use identities::AclIdentities;
+#[doc(hidden)]
+pub use identities::parse_acl_network;
 pub use kind::ZnodeKind;
 pub use outcome::{BATCH_REQUESTS_MAX, ZnodeBatchOutcome};
 pub(crate) use outcome::{FAILURES_KEY, FAILURES_RECORDED, FAILURES_STEP};
@@ -121,6 +126,11 @@ impl Znode {
     /// `pzxid`.
     pub fn children_revision(&self) -> u64 {
         self.directory.children_revision.max(self.counters.created)
+    }
+
+    /// Whether its ACL gives `identities` any of `permissions`.
+    pub fn grants(&self, identities: &AclIdentities, permissions: Permissions) -> bool {
+        identities.is_permitted(&self.directory.acl, permissions)
     }
 
     /// Whether its ACL gives `credentials` any of `permissions`.

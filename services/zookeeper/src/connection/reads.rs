@@ -13,7 +13,7 @@ use crate::znode_reader::{
 use access::{MemoryAccount, Reservation};
 use client::tree::{HistoryPosition, TreeError, TreeRefusal, TreeState};
 use service_host::{Failure, count_scans_times};
-use trees::znodes::{Credentials, Permissions};
+use trees::znodes::{AclIdentities, Permissions};
 use zookeeper_wire::{ErrorCode, Request, Response};
 
 const BATCH_REQUESTS_MAX: usize = 128;
@@ -45,7 +45,7 @@ struct SessionReader<'a> {
     session: i64,
     floor: ReadFloor,
     pinned: &'a [PinnedReply],
-    credentials: &'a Credentials,
+    credentials: &'a AclIdentities,
 }
 
 struct ReadBatch {
@@ -203,7 +203,7 @@ impl ClientConnection<'_> {
             _ => {
                 for (operation, found) in request.operations().iter().zip(znodes) {
                     let is_readable =
-                        found.as_ref().map(|it| it.znode.permits(&self.credentials, Permissions::READ));
+                        found.as_ref().map(|it| it.znode.grants(&self.credentials, Permissions::READ));
                     if let Some((path, kinds)) =
                         read_path(operation).zip(requested_watch(operation, is_readable))
                     {
@@ -304,7 +304,7 @@ impl SessionReader<'_> {
     ) -> Result<ReadResult, TreeError> {
         let Some(found) = found else { return Ok(Err(ErrorCode::NO_NODE)) };
         let (znode, stat, tree) = (&found.znode, found.stat(), &self.endpoint.stale_tree);
-        let may = |permissions| znode.permits(self.credentials, permissions);
+        let may = |permissions| znode.grants(self.credentials, permissions);
         Ok(Ok(match request {
             Request::GetAcl { .. } if may(Permissions::READ | Permissions::ADMIN) => {
                 Response::Acl(display_acl(&znode.directory.acl, may(Permissions::ADMIN)), stat)
@@ -375,7 +375,7 @@ fn streamed_fields<'a>(
     request: &'a Request,
     znodes: &[Option<StoredZnode>],
     state: &TreeState,
-    credentials: &Credentials,
+    credentials: &AclIdentities,
 ) -> Vec<StreamedField<'a>> {
     let mut fields = Vec::new();
     for (operation, found) in request.operations().iter().zip(znodes) {
@@ -396,7 +396,7 @@ fn streamed_fields<'a>(
             }
             _ => continue,
         };
-        if found.znode.permits(credentials, Permissions::READ) {
+        if found.znode.grants(credentials, Permissions::READ) {
             fields.push(field);
         }
     }

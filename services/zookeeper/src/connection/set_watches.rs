@@ -12,7 +12,7 @@ use client::tree::TreeError;
 use futures_util::TryFutureExt;
 use http_routes::UNCOUNTED_BYTES_MAX;
 use service_host::Failure;
-use trees::znodes::{Credentials, Permissions};
+use trees::znodes::{AclIdentities, Permissions};
 use zookeeper_wire::{EventKind, Request, WatchEvent};
 
 const PATHS_PER_READ_MAX: usize = 256;
@@ -21,7 +21,7 @@ pub(super) struct WatchRestorer<'r, 'a> {
     pub(super) endpoint: &'a ZooKeeperEndpoint,
     pub(super) link: &'r mut SessionLink<'a>,
     pub(super) watches: &'r mut WatchSet<'a>,
-    pub(super) credentials: &'r Credentials,
+    pub(super) credentials: &'r AclIdentities,
 }
 
 enum RestoreAction {
@@ -90,11 +90,11 @@ impl WatchRestorer<'_, '_> {
 
 fn decide(
     found: Option<&StoredZnode>,
-    credentials: &Credentials,
+    credentials: &AclIdentities,
     awaited: EventKind,
     seen: i64,
 ) -> RestoreAction {
-    if found.is_some_and(|it| !it.znode.permits(credentials, Permissions::READ)) {
+    if found.is_some_and(|it| !it.znode.grants(credentials, Permissions::READ)) {
         return RestoreAction::Drop;
     }
     let missed = match (awaited, found.map(StoredZnode::stat)) {

@@ -51,7 +51,7 @@ impl ClientConnection<'_> {
         let command = TreeCommand::Znodes(if runs_all {
             ZnodeCommand::WriteAll { ticket, credentials, now_ms, requests, renews_session }
         } else {
-            ZnodeCommand::Write { ticket, credentials, now_ms, requests }
+            ZnodeCommand::Write { ticket, credentials: credentials.into(), now_ms, requests }
         });
         let outcome = match self.endpoint.tree.execute(&command).await {
             Err(error) if is_out_of_room(&error) => {

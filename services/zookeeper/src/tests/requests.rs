@@ -99,7 +99,7 @@ async fn what_is_not_supported_is_refused() {
         (create(&path_of(4_097), "", PERSISTENT), Some(-8)),
         (create(&path_of(4_087), "", PERSISTENT_SEQUENTIAL), Some(-8)),
         (get(&path_of(500_000), true), Some(-101)),
-        (with_acl("ip", "127.0.0.1".into()), Some(-114)),
+        (with_acl("ip", "127.0.0.1/33".into()), Some(-114)),
         (with_acl("digest", format!("{}:x", "u".repeat(2_048))), Some(-114)),
         (create("/zookeeper/quota/a", "", PERSISTENT), Some(-102)),
         (set("/zookeeper/config", "", -1), Some(-102)),

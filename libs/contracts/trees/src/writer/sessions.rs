@@ -30,7 +30,7 @@ impl<S: TreeStore> TreeWriter<'_, S> {
             }
             ZnodeCommand::Write { ticket, ref credentials, now_ms, ref requests } => {
                 self.check_ticket(ticket)?;
-                return Ok(self.write_znodes(ticket.session, credentials, now_ms, requests, false));
+                return Ok(self.write_znodes(ticket.session, &credentials.into(), now_ms, requests, false));
             }
             ZnodeCommand::WriteAll { ticket, ref credentials, now_ms, ref requests, renews_session } => {
                 self.check_ticket(ticket)?;

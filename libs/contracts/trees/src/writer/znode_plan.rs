@@ -6,7 +6,7 @@ use crate::entry::KeyCounters;
 use crate::reader::TreeReader;
 use crate::store::OrderedRecords;
 use crate::znodes::{
-    ACL_BYTES_MAX, AclEntry, BUILT_IN_PATHS, CONTAINER_GRACE_MS, Credentials, EXPIRING_LEASE, Permissions,
+    ACL_BYTES_MAX, AclEntry, AclIdentities, BUILT_IN_PATHS, CONTAINER_GRACE_MS, EXPIRING_LEASE, Permissions,
     Znode, ZnodeAttributes, ZnodeDirectory, ZnodeError, ZnodeKind, ZnodeOperation, data_key, directory_key,
     is_valid_path, parent_path, sequential_path,
 };
@@ -64,7 +64,7 @@ impl<'a, 'r, 'v, R: OrderedRecords> ZnodePlan<'a, 'r, 'v, R> {
         &mut self,
         operation: &ZnodeOperation<'v>,
         step: u16,
-        (session, credentials, now_ms): (i64, &Credentials, i64),
+        (session, credentials, now_ms): (i64, &AclIdentities, i64),
     ) -> Result<(), ZnodeError> {
         self.step = step;
         match *operation {
@@ -162,7 +162,7 @@ impl<'a, 'r, 'v, R: OrderedRecords> ZnodePlan<'a, 'r, 'v, R> {
         path: &str,
         is_sequential: bool,
         acl: &[AclEntry],
-        credentials: &Credentials,
+        credentials: &AclIdentities,
     ) -> Result<(String, FoundZnode), ZnodeError> {
         let parent = checked_parent_path(path).ok_or(ZnodeError::BadArguments)?;
         check_acl_size(acl)?;
@@ -209,11 +209,11 @@ impl<'a, 'r, 'v, R: OrderedRecords> ZnodePlan<'a, 'r, 'v, R> {
     fn find_permitted(
         &self,
         path: &str,
-        credentials: &Credentials,
+        credentials: &AclIdentities,
         permissions: Permissions,
     ) -> Result<FoundZnode, ZnodeError> {
         let found = self.find(path).ok_or(ZnodeError::NoNode)?;
-        require(found.znode.permits(credentials, permissions), ZnodeError::NoAuth).map(|()| found)
+        require(found.znode.grants(credentials, permissions), ZnodeError::NoAuth).map(|()| found)
     }
 
     /// A key's counters and attributes.

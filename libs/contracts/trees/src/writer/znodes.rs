@@ -5,7 +5,7 @@ use super::{Timer, TreeWriter};
 use crate::key_range::KeyRange;
 use crate::store::TreeStore;
 use crate::znodes::{
-    CONTAINER_GRACE_MS, Credentials, EXPIRING_LEASE, FAILURES_KEY, FAILURES_RECORDED, FAILURES_STEP,
+    AclIdentities, CONTAINER_GRACE_MS, EXPIRING_LEASE, FAILURES_KEY, FAILURES_RECORDED, FAILURES_STEP,
     ZnodeBatchOutcome, ZnodeKey, ZnodeKind, ZnodeOperation,
 };
 
@@ -14,7 +14,7 @@ impl<S: TreeStore> TreeWriter<'_, S> {
     pub(super) fn write_znodes(
         &mut self,
         session: i64,
-        credentials: &Credentials,
+        credentials: &AclIdentities,
         now_ms: i64,
         requests: &[Vec<ZnodeOperation<'_>>],
         runs_all: bool,

@@ -15,9 +15,9 @@ pub struct Permissions(pub i32);
 pub struct AclEntry {
     /// What it may do.
     pub permissions: Permissions,
-    /// Only `world` and `digest` match anybody.
+    /// Only `world`, `digest`, `sasl`, `x509` and `ip` match anybody.
     pub scheme: String,
-    /// `anyone`, or a user's name and the digest of the password.
+    /// Such as `anyone`, or a user's name and the digest of the password.
     pub id: String,
 }
 
@@ -72,17 +72,5 @@ impl AclEntry {
     /// Whether it equals [`open`](Self::open).
     pub fn is_open(&self) -> bool {
         self.permissions == Permissions::ALL && self.is_for_anyone()
-    }
-}
-
-impl Credentials {
-    /// Whether `acl` gives it any of `permissions`. An empty list allows everything.
-    pub fn is_permitted(&self, acl: &[AclEntry], permissions: Permissions) -> bool {
-        let applies = |entry: &AclEntry| {
-            entry.is_for_anyone() || entry.scheme == "digest" && self.digests.contains(&entry.id)
-        };
-        self.is_super
-            || acl.is_empty()
-            || acl.iter().any(|entry| entry.permissions.0 & permissions.0 != 0 && applies(entry))
     }
 }

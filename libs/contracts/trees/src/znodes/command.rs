@@ -1,6 +1,6 @@
 //! The writes of ZooKeeper's clients, as they stand in the log. Variants are only added at the end.
 
-use super::{AclEntry, Credentials, ZnodeKind};
+use super::{AclEntry, AclIdentities, Credentials, ZnodeKind};
 use bincode::{BorrowDecode, Decode, Encode};
 
 /// A session, as one connection holds it.
@@ -52,7 +52,7 @@ pub enum ZnodeCommand<'a> {
         /// Whose they are.
         ticket: SessionTicket,
         /// What ACLs are checked against.
-        credentials: Credentials,
+        credentials: AclIdentities,
         /// The time for `ctime` and `mtime`.
         now_ms: i64,
         /// The operations of each take effect together or not at all.
