@@ -32,6 +32,8 @@ pub struct Credentials {
     pub s3_key: S3Key,
     /// `None` if the token is from before format level 4.
     pub chosen_s3_key: Option<S3Key>,
+    /// `USER:PASSWORD`; `None` if the token is from before format level 5.
+    pub zookeeper_login: Option<String>,
 }
 
 /// See the [module](self).
@@ -115,13 +117,20 @@ impl Installation {
         self.command(&["node", "dead-after", "5s"]).await;
     }
 
-    /// Gives the clients a new token, with its derived S3 key, a chosen one and a chosen Kafka login.
+    /// Gives the clients a new token, with its derived S3 key, a chosen one and chosen logins for Kafka and ZooKeeper.
     pub async fn create_credentials(&mut self, name: &str) {
         let chosen = (self.format_level().await >= 4).then(|| self.write_chosen_key(name));
         let mut words = vec!["token", "create", name, "--role", "admin", "--s3"];
         words.extend(chosen.iter().flat_map(|(_, file)| ["--s3-key-from", file]));
         let login_file = chosen.is_some().then(|| kafka::write_login_file(self, name));
         words.extend(login_file.iter().flat_map(|file| ["--kafka-login-from", file]));
+        let zookeeper_login = (self.format_level().await >= 5).then(|| format!("{name}:secret"));
+        let zookeeper_file = self.cluster.directory().join("zookeeper-login.env").display().to_string();
+        if zookeeper_login.is_some() {
+            let text = format!("ZOOKEEPER_USERNAME={name}\nZOOKEEPER_PASSWORD=secret\n");
+            std::fs::write(&zookeeper_file, text).expect("a file of the test's own");
+            words.extend(["--zookeeper-login-from", zookeeper_file.as_str()]);
+        }
         let printed = self.command(&words).await;
         let variable = |name: &str| {
             let value = printed.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
@@ -132,6 +141,7 @@ impl Installation {
             token: variable("FLOTILLA_TOKEN"),
             s3_key,
             chosen_s3_key: chosen.map(|(key, _)| key),
+            zookeeper_login,
         };
         self.await_token().await;
         self.await_s3_key().await;

@@ -63,7 +63,7 @@ pub async fn open_fixture() -> (Installation, Ledger) {
     let contents = fs::read(installation.cluster.directory().join(CONTENTS)).expect("a file of the fixture");
     let (ledger, token, id, secret, written_ms): (_, _, _, _, i64) =
         serde_json::from_slice(&contents).expect("JSON");
-    installation.credentials = Credentials { token, s3_key: S3Key { id, secret }, chosen_s3_key: None };
+    installation.credentials = Credentials { token, s3_key: S3Key { id, secret }, ..Credentials::default() };
     installation.shift_clocks(written_ms + FIXTURE_AGE_MS - installation.now_ms());
     installation.start_nodes().await;
     let identity = || installation.get_json("/v1/cluster/identity");

@@ -87,8 +87,11 @@ async fn call(to: &Installation, requests: &[Request], repeated: Option<ErrorCod
         )
         .await
         .ok()?;
-        let (logins, mut responses) =
-            ([auth("token", &to.credentials.token), auth("digest", "ada:one")], Vec::new());
+        let login = match &to.credentials.zookeeper_login {
+            Some(chosen) => auth("digest", chosen),
+            None => auth("token", &to.credentials.token),
+        };
+        let (logins, mut responses) = ([login, auth("digest", "ada:one")], Vec::new());
         for request in logins.iter().chain(requests).chain([&Request::CloseSession {}]) {
             let result = connection.call(request).await.ok()?.result;
             responses.push(
