@@ -81,7 +81,7 @@ impl EventHub {
     }
 
     /// Whatever these reads miss, the feed's own ones get. Only those skip changes, or report an outage.
-    async fn run_local_reads(&self) {
+    pub(crate) async fn run_local_reads(&self) {
         let replica = self.tree.with_consistency(Consistency::Stale { lag_ms_max: None });
         loop {
             self.revision_requested.notified().await;

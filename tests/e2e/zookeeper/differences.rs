@@ -46,6 +46,7 @@ async fn replies_and_events_equal_those_of_zookeeper() {
             choice @ 1..5 => {
                 (2 + choice as usize % 2, vec![generator.next_persistent_watch(choice as i32 % 2)])
             }
+            choice @ 5..9 => (choice as usize % 2, generator.next_pipeline()),
             choice => (choice as usize % 2, (0..=choice % 5).map(|_| generator.next_request()).collect()),
         };
         let [theirs, ours] = &mut servers;
@@ -121,15 +122,16 @@ impl ComparedServer {
         connection
     }
 
-    /// Sends the requests, which are numbered from above `before`. Returns their results, and each session's events.
+    /// Sends the requests, which are numbered from above `before`. Returns their results, each session's events, and how many
+    /// events preceded each reply.
     async fn run(
         &mut self,
         session: usize,
         requests: &[Request],
         before: i64,
-    ) -> (Vec<Result<Response, ErrorCode>>, Vec<Vec<WatchEvent>>) {
+    ) -> (Vec<Result<Response, ErrorCode>>, Vec<Vec<WatchEvent>>, Vec<usize>) {
         let mut unsent = requests.iter();
-        let mut results = Vec::new();
+        let (mut results, mut events_before) = (Vec::new(), Vec::new());
         for number in (before + 1..).take(requests.len()) {
             unsent.by_ref().take(self.pipeline_max).for_each(|request| self.sessions[session].send(request));
             let reply = in_time(self.sessions[session].receive())
@@ -138,10 +140,13 @@ impl ComparedServer {
             // The first reply with a zxid is that of its write.
             self.numbers.entry(reply.zxid).or_insert(number);
             results.push(reply.result.map(|response| self.normalize(response)));
+            events_before.push(self.sessions[session].events.len());
         }
         let has_closed = requests == [Request::CloseSession {}];
         if has_closed {
+            let last_events = std::mem::take(&mut self.sessions[session].events);
             self.sessions[session] = self.open(session).await;
+            self.sessions[session].events = last_events;
         }
         let mut events =
             futures_util::future::join_all(self.sessions.iter_mut().map(ZooKeeperConnection::take_events))
@@ -151,7 +156,7 @@ impl ComparedServer {
             events.sort();
             events.dedup();
         }
-        (results, events)
+        (results, events, events_before)
     }
 
     fn normalize(&self, response: Response) -> Response {

@@ -1,5 +1,6 @@
 //! Clients roam between nodes that are killed, paused, cut off and slowed down, while the tree moves between groups.
 //!
+//! They send random pipelines of reads and writes.
 //! The checker judges the history of the znodes. Each client checks that its zxids never go back and its session never ends, and that
 //! no read shows a change before the event of a watch on it. `FLOTILLA_TEST_FAULT_SECONDS` adds rounds.
 
@@ -14,7 +15,7 @@ use std::time::Duration;
 use tests::{Dice, Fault, Shape, rounds};
 use tokio::time::{Instant, sleep, timeout};
 use zookeeper_wire::create_mode::PERSISTENT;
-use zookeeper_wire::{ConnectRequest, ErrorCode, Request, Response};
+use zookeeper_wire::{ConnectRequest, ErrorCode, Reply, Request, Response};
 
 const KEYS: u64 = 8;
 
@@ -47,6 +48,9 @@ struct RoamingClient<'a> {
     resumption: ConnectRequest,
     /// Whether its watch on `/watched` has yet to fire.
     is_watching: bool,
+    /// The versions of `/watched` at its last watch, and after its last write.
+    watched_version: i32,
+    written_version: i32,
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -109,43 +113,89 @@ impl Workload {
 
 impl<'a> RoamingClient<'a> {
     fn new(load: &'a Workload, dice: Dice) -> Self {
-        Self { load, dice, connection: None, resumption: new_session(600_000), is_watching: false }
-    }
-
-    async fn write(mut self) {
-        while self.pause().await {
-            let id = self.load.calls.replace(self.load.calls.get() + 1);
-            let (path, value) = (format!("/k{}", self.dice.within(0..KEYS)), format!("v{id:0200}"));
-            let (operation, requests) = match self.dice.within(0..6) {
-                0 => (Operation::get(&path), vec![sync(), get(&path, false)]),
-                1 => (Operation::delete(&path), vec![delete(&path)]),
-                2 => (Operation::compare_and_set(&path, 0, &value), vec![create(&path, &value, PERSISTENT)]),
-                version => (
-                    Operation::compare_and_set(&path, version - 2, &value),
-                    vec![set(&path, &value, version as i32 - 3)],
-                ),
-            };
-            let ticket = self.load.recorder.invoke(id, operation);
-            let Some(result) = self.call(&requests).await else { continue };
-            ticket.ok(to_answer(&requests[0], result));
-            self.load.successes.update(|count| count + 1);
-            self.call(&[set("/watched", "", -1)]).await;
+        Self {
+            load,
+            dice,
+            connection: None,
+            resumption: new_session(600_000),
+            is_watching: false,
+            watched_version: -1,
+            written_version: 0,
         }
     }
 
-    /// Reads without `sync`, so from replicas that may be behind.
-    async fn watch(mut self) {
-        let mut watched_version = -1;
+    async fn write(mut self) {
+        let load = self.load;
         while self.pause().await {
-            let sets_watch = !self.is_watching;
-            let Some(result) = self.call(&[get("/watched", sets_watch)]).await else { continue };
-            let version = result.ok().and_then(|it| it.stat()).expect("it exists").version;
-            if sets_watch {
-                assert!(version > watched_version, "an event came before its change");
-                (self.is_watching, watched_version) = (true, version);
-            } else {
-                assert_eq!(self.is_watching, version == watched_version, "at version {version}");
+            let (mut pipeline, mut tickets) = (Vec::new(), Vec::new());
+            for _ in 0..self.dice.within(1..4) {
+                let id = load.calls.replace(load.calls.get() + 1);
+                let (operation, request) = self.next_operation(id);
+                // An earlier write or `sync` of its pipeline makes a read linearizable too.
+                if pipeline.is_empty() && matches!(request, Request::GetData { .. }) {
+                    pipeline.push(sync());
+                }
+                tickets.push((pipeline.len(), load.recorder.invoke(id, operation)));
+                pipeline.push(request);
             }
+            pipeline.push(set("/watched", "", -1));
+            let Some(results) = self.call(&pipeline).await else { continue };
+            for (index, ticket) in tickets {
+                ticket.ok(to_answer(&pipeline[index], results[index].clone()));
+                load.successes.update(|count| count + 1);
+            }
+        }
+    }
+
+    fn next_operation(&mut self, id: u64) -> (Operation, Request) {
+        let (path, value) = (format!("/k{}", self.dice.within(0..KEYS)), format!("v{id:0200}"));
+        match self.dice.within(0..8) {
+            1 => (Operation::delete(&path), delete(&path)),
+            2 => (Operation::compare_and_set(&path, 0, &value), create(&path, &value, PERSISTENT)),
+            version @ 3..6 => (
+                Operation::compare_and_set(&path, version - 2, &value),
+                set(&path, &value, version as i32 - 3),
+            ),
+            _ => (Operation::get(&path), get(&path, false)),
+        }
+    }
+
+    /// Reads between its own writes, or from replicas that may be behind.
+    async fn watch(mut self) {
+        while self.pause().await {
+            let length = self.dice.within(1..8);
+            let next = |_| match self.dice.within(0..10) {
+                0 | 1 => set("/watched", "", -1),
+                2 => delete("/absent"),
+                3 => create("/watched", "", PERSISTENT),
+                choice => get("/watched", choice % 2 == 0),
+            };
+            let pipeline = Vec::from_iter((0..length).map(next));
+            self.call(&pipeline).await;
+        }
+    }
+
+    fn check_reply(&mut self, request: &Request, reply: &Reply) {
+        assert!(reply.zxid >= self.resumption.last_zxid, "the zxid has gone back");
+        let before = std::mem::replace(&mut self.resumption.last_zxid, reply.zxid);
+        let Some(stat) = reply.result.clone().ok().and_then(|it| it.stat()) else { return };
+        assert!(stat.mzxid <= reply.zxid, "a reply shows a later write");
+        match request {
+            Request::SetData { path, .. } => {
+                assert!(stat.mzxid > before, "a write has overtaken an earlier request");
+                assert!(!self.is_watching, "a write's reply came before its event");
+                if path == "/watched" {
+                    self.written_version = stat.version;
+                }
+            }
+            Request::GetData { path, watch } if path == "/watched" => {
+                assert!(stat.version >= self.written_version.max(self.watched_version), "a read is too old");
+                assert_eq!(self.is_watching, stat.version == self.watched_version, "at {stat:?}");
+                if *watch {
+                    (self.is_watching, self.watched_version) = (true, stat.version);
+                }
+            }
+            _ => {}
         }
     }
 
@@ -157,15 +207,15 @@ impl<'a> RoamingClient<'a> {
         !self.load.is_over.get()
     }
 
-    /// The last request's result; `None` if that is unknown.
-    async fn call(&mut self, requests: &[Request]) -> Option<Result<Response, ErrorCode>> {
+    /// The results; `None` if any is unknown.
+    async fn call(&mut self, requests: &[Request]) -> Option<Vec<Result<Response, ErrorCode>>> {
         let result = timeout(CALL_TIMEOUT, self.try_call(requests)).await.ok().flatten();
         self.connection.take_if(|_| result.is_none());
         result
     }
 
-    async fn try_call(&mut self, requests: &[Request]) -> Option<Result<Response, ErrorCode>> {
-        let mut requests = requests.to_vec();
+    async fn try_call(&mut self, requests: &[Request]) -> Option<Vec<Result<Response, ErrorCode>>> {
+        let (mut requests, count) = (requests.to_vec(), requests.len());
         if self.connection.is_none() {
             let address = &self.load.addresses[self.dice.within(0..3) as usize];
             let connection = self
@@ -187,31 +237,31 @@ impl<'a> RoamingClient<'a> {
         let (connection, mut results) = (self.connection.as_mut()?, Vec::new());
         requests.iter().for_each(|request| connection.send(request));
         while results.len() < requests.len() {
-            if let Some(reply) = connection.receive_any().await.ok()? {
-                assert!(reply.zxid >= self.resumption.last_zxid, "the zxid has gone back");
-                self.resumption.last_zxid = reply.zxid;
+            let received = self.connection.as_mut()?.receive_any().await.ok()?;
+            if let Some(reply) = received {
+                self.check_reply(&requests[results.len()], &reply);
                 results.push(reply.result);
             } else {
                 assert!(std::mem::take(&mut self.is_watching), "an event has no watch");
                 self.load.events.update(|count| count + 1);
             }
         }
-        results.pop()
+        Some(results.split_off(requests.len() - count))
     }
 }
 
-fn to_answer(first: &Request, result: Result<Response, ErrorCode>) -> Answer {
-    match (first, result) {
+fn to_answer(request: &Request, result: Result<Response, ErrorCode>) -> Answer {
+    match (request, result) {
         (_, Ok(Response::Data(data, stat))) => {
             Answer::value(data.unwrap_or_default(), stat.version as u64 + 1)
         }
-        (Request::Sync { .. }, Err(ErrorCode::NO_NODE)) => Answer::Absent,
+        (Request::GetData { .. }, Err(ErrorCode::NO_NODE)) => Answer::Absent,
         (Request::Delete { .. }, result @ (Ok(_) | Err(ErrorCode::NO_NODE))) => {
             Answer::Deleted { found: Some(result.is_ok()) }
         }
         (_, Ok(written)) => Answer::written(written.stat().map_or(1, |stat| stat.version as u64 + 1)),
         (_, Err(ErrorCode::NO_NODE)) => Answer::Mismatch { actual: Some(0) },
         (_, Err(BAD_VERSION | NODE_EXISTS)) => Answer::Mismatch { actual: None },
-        (_, Err(code)) => panic!("{first:?}: {code}"),
+        (_, Err(code)) => panic!("{request:?}: {code}"),
     }
 }

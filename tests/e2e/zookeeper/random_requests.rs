@@ -3,7 +3,7 @@
 //! Later releases hide unreadable znodes from `exists` and from watches, as flotilla does. So only the znodes called `secret` become
 //! unreadable, and those get neither request. `checkWatches` is left out: that release finds the watches of other sessions too.
 
-use crate::support::zookeeper::{data, multi_read};
+use crate::support::zookeeper::{data, multi_read, sync};
 use tests::Dice;
 use zookeeper_wire::{AclEntry, MultiOperations, Permissions, Request, create_mode};
 
@@ -45,6 +45,18 @@ impl RequestGenerator {
             22 if !path.is_empty() => Request::RemoveWatches { path, kind: self.pick([1, 2, 3]) },
             _ => Request::WhoAmI {},
         }
+    }
+
+    /// It may have more failures than a command's outcome can report.
+    pub fn next_pipeline(&mut self) -> Vec<Request> {
+        let length = self.dice.within(6..80);
+        let next = |_| match self.dice.within(0..12) {
+            0 => sync(),
+            1 => Request::Ping {},
+            2..6 => self.write(false),
+            _ => self.next_request(),
+        };
+        (0..length).map(next).collect()
     }
 
     /// ZooKeeper 3.8 keeps one mode for each path of a connection, so a session uses either this or one-shot watches.
