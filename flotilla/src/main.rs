@@ -227,8 +227,8 @@ fn run_dev(args: dev::DevArgs, invocation: GlobalFlagsAndEnv) -> Result<ExitCode
 }
 
 /// Only the certificates for visitors need a cluster.
-fn run_cert(mut args: cert::CertArgs, invocation: GlobalFlagsAndEnv) -> Result<ExitCode, Failure> {
-    let Some(command) = args.command.take() else {
+fn run_cert(args: cert::CertArgs, invocation: GlobalFlagsAndEnv) -> Result<ExitCode, Failure> {
+    let Some(cert::CertCommand::Stored(command)) = args.command else {
         start_logging(&invocation, logging::COMMAND_FILTER)?;
         return cert::run(&args);
     };

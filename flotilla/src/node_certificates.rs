@@ -1,4 +1,4 @@
-//! Writes a private certificate authority and the nodes' certificates, for `flotilla cert`, `init` and `dev --secure`.
+//! Writes private certificate authorities and the certificates of nodes and clients, for `flotilla cert`, `init` and `dev --secure`.
 
 use common::text::{TextError, read_bytes, read_text_file};
 use jiff::tz::TimeZone;
@@ -21,8 +21,14 @@ use std::time::Duration;
 
 const PEM_BYTES_MAX: usize = 16 << 20;
 
-/// The name of every generated authority; their keys distinguish them.
+/// The name of every generated authority for nodes; their keys distinguish them.
 const AUTHORITY: &str = "flotilla";
+
+/// Clients have their own authority, because whatever the nodes' authority signs counts as a node.
+const CLIENT_AUTHORITY: &str = "flotilla clients";
+
+/// Its folder, beside the nodes' authority.
+pub(crate) const CLIENTS_FOLDER: &str = "clients";
 
 /// The authority's validity period.
 const AUTHORITY_YEARS: i64 = 10;
@@ -36,20 +42,51 @@ pub(crate) fn write_node_certificate(
     folder: &Path,
     stem: &str,
 ) -> Result<(PathBuf, PathBuf), Failure> {
-    let failed = |error: rcgen::Error| Failure::Failed(format!("cannot make a certificate: {error}"));
-    let key = KeyPair::generate().map_err(failed)?;
     let mut params = CertificateParams::new(hosts)
         .map_err(|error| Failure::Usage(format!("{name}: invalid certificate host: {error}")))?;
+    params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+    write_certificate_and_key(&sign_new_key(authority, params, name, lasts)?, folder, stem)
+}
+
+/// Writes `NAME.pem`, `NAME-key.pem`, and both as `NAME-keystore.pem` for ZooKeeper's Java client. Returns these paths.
+pub(crate) fn write_client_certificate(
+    authority: &Issuer<'static, KeyPair>,
+    name: &str,
+    lasts: Duration,
+    folder: &Path,
+) -> Result<[PathBuf; 3], Failure> {
+    let texts = sign_new_key(authority, CertificateParams::default(), name, lasts)?;
+    let (certificate, key) = write_certificate_and_key(&texts, folder, name)?;
+    let keystore = folder.join(format!("{name}-keystore.pem"));
+    AtomicFile::write(&keystore, &texts.concat(), SECRET)?;
+    Ok([certificate, key, keystore])
+}
+
+/// Returns the certificate and the key, in PEM.
+fn sign_new_key(
+    authority: &Issuer<'static, KeyPair>,
+    mut params: CertificateParams,
+    name: &str,
+    lasts: Duration,
+) -> Result<[String; 2], Failure> {
+    let failed = |error: rcgen::Error| Failure::Failed(format!("cannot make a certificate: {error}"));
+    let key = KeyPair::generate().map_err(failed)?;
     params.distinguished_name = distinguished_name(name);
     params.use_authority_key_identifier_extension = true;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    params.extended_key_usages =
-        vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
     set_validity(&mut params, lasts);
-    let certificate = params.signed_by(&key, authority).map_err(failed)?;
+    Ok([params.signed_by(&key, authority).map_err(failed)?.pem(), key.serialize_pem()])
+}
+
+fn write_certificate_and_key(
+    [certificate, key]: &[String; 2],
+    folder: &Path,
+    stem: &str,
+) -> Result<(PathBuf, PathBuf), Failure> {
     let (path, key_path) = (folder.join(format!("{stem}.pem")), folder.join(format!("{stem}-key.pem")));
-    AtomicFile::write(&key_path, &key.serialize_pem(), SECRET)?;
-    AtomicFile::write(&path, &certificate.pem(), OPEN)?;
+    AtomicFile::write(&key_path, key, SECRET)?;
+    AtomicFile::write(&path, certificate, OPEN)?;
     Ok((path, key_path))
 }
 
@@ -58,10 +95,24 @@ pub(crate) fn load_or_create_authority(
     folder: &Path,
     output: Option<OutputFormat>,
 ) -> Result<Issuer<'static, KeyPair>, Failure> {
+    load_or_create_named_authority(AUTHORITY, folder, output)
+}
+
+/// Loads or creates the clients' authority in `folder`, a [`CLIENTS_FOLDER`].
+pub(crate) fn load_or_create_client_authority(folder: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
+    fs::create_dir_all(folder).map_err(|error| Failure::on_path("write", folder, error))?;
+    load_or_create_named_authority(CLIENT_AUTHORITY, folder, None)
+}
+
+fn load_or_create_named_authority(
+    name: &str,
+    folder: &Path,
+    output: Option<OutputFormat>,
+) -> Result<Issuer<'static, KeyPair>, Failure> {
     let failed = |error: rcgen::Error| Failure::Failed(format!("cannot make an authority: {error}"));
     let (path, key_path) = (folder.join("authority.pem"), folder.join("authority-key.pem"));
     let mut params = CertificateParams::default();
-    params.distinguished_name = distinguished_name(AUTHORITY);
+    params.distinguished_name = distinguished_name(name);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     set_validity(&mut params, Duration::from_secs(AUTHORITY_YEARS as u64 * 365 * 24 * 3_600));
@@ -166,6 +217,38 @@ mod tests {
         let Err(refused) = load_or_create_authority(own, None) else { panic!("it is another's") };
         let refused = refused.to_string();
         assert!(refused.contains("does not belong"), "{refused}");
+    }
+
+    /// A client's files pass at a port with the clients' authority, and not at the port for nodes.
+    #[tokio::test]
+    async fn a_client_is_no_node() {
+        use tls::TlsListenerAudience::{Clients, Nodes};
+        use tokio::io::AsyncWriteExt;
+
+        let (folder, lasts) = (tempfile::tempdir().unwrap(), Duration::from_secs(3_600));
+        let (authority, clients) = (folder.path().join("authority.pem"), folder.path().join(CLIENTS_FOLDER));
+        let issuer = load_or_create_authority(folder.path(), None).unwrap();
+        let (certificate, key) =
+            write_node_certificate(&issuer, "n1", vec!["n1".into()], lasts, folder.path(), "n1").unwrap();
+        let files = tls::CertificateFiles { certificate, key, authority: authority.clone() };
+        let node = tls::Tls::new(tls::TlsMode::Required, files).unwrap();
+        let issuer = load_or_create_client_authority(&clients).unwrap();
+        let [certificate, key, both] = write_client_certificate(&issuer, "app", lasts, &clients).unwrap();
+        for (certificate, key, audience) in
+            [(&certificate, &key, Clients), (&both, &both, Clients), (&both, &both, Nodes)]
+        {
+            let (near, far) = tokio::io::duplex(1 << 16);
+            let mut accepted = tls::MaybeTlsStream::new(far, &node, audience);
+            if audience == Clients {
+                accepted.request_client_certificate(&node.client_authority(&clients.join("authority.pem")));
+            }
+            let config = tls::client_config_with_certificate(&authority, certificate, key).unwrap();
+            let connector = tokio_rustls::TlsConnector::from(std::sync::Arc::new(config));
+            let (greeted, _client) =
+                tokio::join!(accepted.write_all(b"hello"), connector.connect("n1".try_into().unwrap(), near));
+            let subject = greeted.ok().map(|()| accepted.client_identity().unwrap().subject);
+            assert_eq!(subject.as_deref(), (audience == Clients).then_some("CN=app"));
+        }
     }
 
     /// A certificate is valid for the requested time, not rounded to a midnight.

@@ -1,5 +1,6 @@
-//! `flotilla cert`: creates a private certificate authority and a certificate for each node.
+//! `flotilla cert`: creates a private certificate authority and a certificate for each node or client.
 
+mod clients;
 pub(crate) mod host;
 
 use crate::node_certificates::{load_or_create_authority, print_written, write_node_certificate};
@@ -12,9 +13,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 use stored_certificates::StoredCertificateCommand;
 
-/// Manage the certificates for visitors, or create those of the nodes.
+/// Manage the certificates for visitors, or create those of nodes and clients.
 ///
-/// The commands manage the certificates for visitors, which the cluster stores.
+/// All commands but `client` manage the certificates for visitors, which the cluster stores.
 ///
 /// With FOLDER, it creates a certificate authority and a certificate for each node; an existing authority is reused.
 /// FOLDER then holds authority.pem, which nodes and clients trust; authority-key.pem, which signs certificates and belongs
@@ -24,13 +25,14 @@ use stored_certificates::StoredCertificateCommand;
     subcommand_negates_reqs = true,
     after_help = "Examples:
   flotilla cert order shop.example.com --agree-terms
+  flotilla cert client orders apiserver
   flotilla cert certs n1=10.0.0.1 n2=10.0.0.2 n3=db3.example.com,10.0.0.3
   flotilla server --config node.toml --set tls.mode=required --set tls.authority=certs/authority.pem \\
     --set tls.certificate=certs/n1.pem --set tls.key=certs/n1-key.pem"
 )]
 pub(crate) struct CertArgs {
     #[command(subcommand)]
-    pub(crate) command: Option<StoredCertificateCommand>,
+    pub(crate) command: Option<CertCommand>,
     /// The folder for the files; created if missing
     #[arg(required = true)]
     folder: Option<PathBuf>,
@@ -44,6 +46,19 @@ pub(crate) struct CertArgs {
     pub(crate) flags: ResourceFlags,
 }
 
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum CertCommand {
+    #[command(flatten)]
+    Stored(Box<StoredCertificateCommand>),
+    /// Issue certificates for clients of etcd and ZooKeeper, without contacting a node
+    ///
+    /// FOLDER/clients then holds NAME.pem and NAME-key.pem, and both in NAME-keystore.pem for Java. They are signed by that
+    /// folder's own authority.pem, which is created if missing, so no client counts as a node.
+    #[command(after_help = "Examples:
+  flotilla cert client orders apiserver clickhouse")]
+    Client(clients::ClientCertificateArgs),
+}
+
 #[derive(Clone, Debug)]
 struct NodeCertSpec {
     name: String,
@@ -54,15 +69,22 @@ fn parse_node_cert_spec(text: &str) -> Result<NodeCertSpec, String> {
     let wrong = || format!("expected a name and the node's hosts, as in n1=10.0.0.1,db1.example.com: {text}");
     let (name, hosts) = text.split_once('=').ok_or_else(wrong)?;
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
-    if name.is_empty() || !name.bytes().all(is_plain) || name == "authority" || hosts.is_empty() {
+    if name.is_empty()
+        || !name.bytes().all(is_plain)
+        || matches!(name, "authority" | "authority-key")
+        || hosts.is_empty()
+    {
         return Err(wrong());
     }
     let hosts = hosts.split(',').map(host::parse_host).collect::<Result<_, _>>()?;
     Ok(NodeCertSpec { name: name.to_owned(), hosts })
 }
 
-/// Creates the nodes' certificates.
+/// Creates the certificates of nodes or clients.
 pub(crate) fn run(args: &CertArgs) -> Result<ExitCode, Failure> {
+    if let Some(CertCommand::Client(clients)) = &args.command {
+        return clients.issue(args.flags.output).map(|()| ExitCode::SUCCESS);
+    }
     let folder = args.folder.as_deref().expect("clap requires a folder or a command");
     fs::create_dir_all(folder).map_err(|error| Failure::on_path("write", folder, error))?;
     let authority = load_or_create_authority(folder, Some(args.flags.output))?;
@@ -95,6 +117,7 @@ mod tests {
         for (text, why) in [
             ("n1=", "as in n1="),
             ("n1", "as in n1="),
+            ("authority-key=a", "as in n1="),
             ("n1=a,,b", "missing"),
             ("n1=a:1", "leave the port out"),
         ] {

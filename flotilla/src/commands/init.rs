@@ -1,14 +1,16 @@
 //! `flotilla init`: writes a folder for each node of a secure cluster, and the admin's profile.
 //!
 //! It writes the authority, the profile, the plan and the nodes' files in this order, each file atomically, and keeps the secrets
-//! that it finds. So a repeated command finishes an interrupted one. Once the plan exists, it creates no authority and no token.
+//! that it finds. So a repeated command finishes an interrupted one. Once the plan exists, it replaces no authority and no token.
 
 mod plan;
 
 use crate::commands::profile;
-use crate::node_certificates::{load_or_create_authority, write_node_certificate};
+use crate::node_certificates::{
+    CLIENTS_FOLDER, load_or_create_authority, load_or_create_client_authority, write_node_certificate,
+};
 use access::Token;
-use plan::{ClusterPlan, ClusterPlanArgs};
+use plan::{CLIENT_AUTHORITY_FILE, ClusterPlan, ClusterPlanArgs};
 use serde_json::json;
 use service_cli::arguments::parse_duration;
 use service_cli::atomic_file::{AtomicFile, OPEN, SECRET};
@@ -91,6 +93,7 @@ pub(crate) fn run(args: &InitArgs, invocation: &GlobalFlagsAndEnv) -> Result<(),
         archive_plan(&folder, stored)?;
     }
     let authority = read_authority(&folder)?;
+    let client_authority = prepare_client_authority(&plan, &folder)?;
     let renews = args.renew || before.as_ref().is_none_or(|before| before.names != plan.names);
     let certificate_of = |host: &str| folder.join(host).join("node.pem");
     // The authority's key may be kept elsewhere until a certificate is due.
@@ -112,6 +115,9 @@ pub(crate) fn run(args: &InitArgs, invocation: &GlobalFlagsAndEnv) -> Result<(),
         if let Some(issuer) = issuer.as_ref().filter(|_| !certificate_of(host).exists()) {
             let hosts = Vec::from_iter(std::iter::once(host.to_owned()).chain(plan.names.iter().cloned()));
             write_node_certificate(issuer, &format!("n{id}"), hosts, args.lasts, &own, "node")?;
+        }
+        if let Some(text) = &client_authority {
+            AtomicFile::write(&own.join(CLIENT_AUTHORITY_FILE), text, OPEN)?;
         }
         for (name, text) in
             [("authority.pem", &authority), ("first-token", &plan.first_token), ("flotilla.toml", config)]
@@ -146,6 +152,27 @@ fn create_admin_profile(plan: &ClusterPlan, folder: &Path, store: &ProfileStore)
         file.display()
     ));
     Ok(token)
+}
+
+/// The clients' authority, if a service needs it. It is created only if no node has one, whose clients it would lock out.
+fn prepare_client_authority(plan: &ClusterPlan, folder: &Path) -> Result<Option<String>, Failure> {
+    if plan.services_with_client_certificates().is_empty() {
+        return Ok(None);
+    }
+    let clients = folder.join(CLIENTS_FOLDER);
+    let is_in_use = plan.nodes().any(|(_, host)| folder.join(host).join(CLIENT_AUTHORITY_FILE).exists());
+    let file = clients.join("authority.pem");
+    if !is_in_use && !file.exists() {
+        load_or_create_client_authority(&clients)?;
+    }
+    let missing = || {
+        Failure::on_path(
+            "read",
+            &file,
+            format!("it is missing; every node has it as {CLIENT_AUTHORITY_FILE}"),
+        )
+    };
+    read_if_present(&file)?.ok_or_else(missing).map(Some)
 }
 
 /// An open port counts as a node, because one with an expired certificate or without a quorum still has its data.
@@ -223,6 +250,12 @@ fn print_next_steps(
         print_note(&format!(
             "these services cannot ask for a token, and admit every caller: {}",
             plan.public_services()
+        ));
+    }
+    if let services @ [_, ..] = &plan.services_with_client_certificates()[..] {
+        let (folder, services) = (folder.display(), services.join(" and "));
+        print_note(&format!(
+            "`flotilla cert client {folder} NAME` issues a client certificate for {services}"
         ));
     }
     print_note(match (plan.is_local(), is_new) {

@@ -1,6 +1,7 @@
 //! What `flotilla init` remembers about a cluster, and each node's configuration, which follows from that alone.
 
 use crate::commands::cert::host::parse_host;
+use crate::node_certificates::CLIENTS_FOLDER;
 use crate::server::config::{
     ServicesConfig, SystemdUnitSettings, is_loopback, is_unspecified, render_config,
 };
@@ -13,6 +14,9 @@ use service_cli::profile::parse_profile_name;
 use std::path::Path;
 
 const HTTP_PORT_DEFAULT: u16 = 7101;
+
+/// A node's copy of the clients' authority.
+pub(super) const CLIENT_AUTHORITY_FILE: &str = "client-authority.pem";
 
 /// Settings on which the profile and the other nodes rely.
 const FIXED_SETTINGS: [&str; 6] = ["cluster", "node", "members", "join", "tls.mode", "access.tokens"];
@@ -163,6 +167,22 @@ impl ClusterPlan {
         public_services(&self.services).join(",")
     }
 
+    /// The services that get the clients' authority. A public one does not, because it would then refuse anonymous callers.
+    pub(super) fn services_with_client_certificates(&self) -> Vec<&str> {
+        let public = self.settings.iter().find(|setting| field_of(setting) == "access.public");
+        let is_public =
+            |name: &str| public.is_some_and(|list| list.split(['=', ',']).any(|it| it.trim() == name));
+        let defaults = ServicesConfig::default();
+        let has_setting = |name: &str| {
+            defaults.1.get(name).is_some_and(|all| all.iter().any(|it| it.setting.name == "client_authority"))
+        };
+        self.services
+            .iter()
+            .map(String::as_str)
+            .filter(|name| has_setting(name) && !is_public(name))
+            .collect()
+    }
+
     /// The validated configuration of the node whose files are written to `folder`.
     pub(super) fn node_config(&self, id: u64, host: &str, folder: &Path) -> Result<String, Failure> {
         let unit = SystemdUnitSettings::of_packaged_unit();
@@ -204,6 +224,9 @@ impl ClusterPlan {
             settings.push(format!("http_advertise={}", self.http_address(host)));
         }
         settings.extend(self.service_settings(&bracket_ipv6(listen)));
+        for name in self.services_with_client_certificates() {
+            settings.push(format!("services.{name}.client_authority={files}/{CLIENT_AUTHORITY_FILE}"));
+        }
         let chosen =
             self.settings.iter().filter(|it| is_founder || !FOUNDING_SETTINGS.contains(&field_of(it)));
         settings.extend(chosen.map(|setting| setting.replace("{host}", &bracket_ipv6(host))));
@@ -269,6 +292,9 @@ fn parse_machine(text: &str) -> Result<String, String> {
         host if host.starts_with('*') || is_unspecified(&host) => {
             Err(format!("expected one machine's address: {host}"))
         }
+        host if host == CLIENTS_FOLDER => {
+            Err(format!("{host} is the folder for client certificates: give the machine's full name"))
+        }
         host => Ok(host),
     }
 }
@@ -285,7 +311,7 @@ mod tests {
     fn load(plan: &ClusterPlan, host: &str) -> Config {
         let file = tempfile::NamedTempFile::new().unwrap();
         let text = plan.node_config(plan.node_id(host).unwrap(), host, Path::new("/unused")).unwrap();
-        std::fs::write(&file, text).unwrap();
+        std::fs::write(&file, text.replace("/etc/flotilla/client-authority.pem", "")).unwrap();
         let loaded = load_config_over(
             Config::default(),
             |_| None,
@@ -311,6 +337,21 @@ mod tests {
             assert!(config.listen_addresses().all(|(_, address)| address.starts_with(listen)), "{host}");
             assert_eq!(config.own_advertised_address().http, plan.http_address(host));
             assert_eq!((config.zone, config.memory_bytes_max), (bracket_ipv6(host), 1 << 30));
+        }
+    }
+
+    /// etcd trusts the clients' authority, or the operator's, although only the node's machine has the file; not if it is public.
+    #[test]
+    fn etcd_asks_for_client_certificates() {
+        for (setting, expected) in [
+            ("zone=a", Some("\"/etc/flotilla/client-authority.pem\"")),
+            ("services.etcd.client_authority=/etc/own.pem", Some("\"/etc/own.pem\"")),
+            ("access.public=etcd", None),
+        ] {
+            let (hosts, services, set) = (vec!["a".into()], vec!["etcd".into()], vec![setting.into()]);
+            let plan = ClusterPlanArgs { hosts, services, set, ..args() }.apply_to(None).unwrap();
+            let text = plan.node_config(1, "a", Path::new("/unused")).unwrap();
+            assert_eq!(text.lines().find_map(|line| line.strip_prefix("client_authority = ")), expected);
         }
     }
 
