@@ -1,5 +1,6 @@
 //! The endpoint, served by a node in this process.
 
+mod certificates;
 mod grpc;
 mod requests;
 mod robustness;
