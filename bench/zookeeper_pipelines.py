@@ -94,7 +94,8 @@ async def run_relay(ports: list[int], delay_s: float) -> None:
     async def forward(port: int, from_caller: asyncio.StreamReader, to_caller: asyncio.StreamWriter) -> None:
         with suppress(OSError), closing(to_caller):
             from_called, to_called = await asyncio.open_connection("127.0.0.1", port + HIDDEN)
-            await asyncio.gather(copy_delayed(from_caller, to_called, delay_s), copy_delayed(from_called, to_caller, delay_s))
+            sending = copy_delayed(from_caller, to_called, delay_s)
+            await asyncio.gather(sending, copy_delayed(from_called, to_caller, delay_s))
 
     for port in ports:
         await asyncio.start_server(partial(forward, port), "127.0.0.1", port)
@@ -140,15 +141,29 @@ class ComparedSystems(harness.Cluster):
         main_class = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
         self.start(harness.installed("java"), "-Xmx1000m", "-cp", self.options.class_path, main_class, data / "zoo.cfg")
 
-    def connect(self, side: int) -> Session:
-        """To the only node, or to a follower."""
+    def is_in_place(self, port: int) -> bool:
+        """Whether it is the only node, or a follower."""
+        with Client(port, timeout_s=5) as client:
+            client.socket.sendall(b"srvr")
+            return (b"Mode: follower" if len(self.ids) > 1 else b"Mode: ") in client.reader.read()
+
+    def find_port(self, side: int) -> int:
         for node in self.ids:
-            port = self.port_at((CLIENT, ZOOKEEPER_CLIENT)[side], node)
-            with Client(port, timeout_s=5) as client:
-                client.socket.sendall(b"srvr")
-                if (b"Mode: follower" if len(self.ids) > 1 else b"Mode: ") in client.reader.read():
-                    return Session(port)
+            if self.is_in_place(port := self.port_at((CLIENT, ZOOKEEPER_CLIENT)[side], node)):
+                return port
         raise OSError("no follower serves clients")
+
+    def warm_up(self, side: int) -> None:
+        """Lets Java compile its code."""
+        with harness.retry(lambda: Session(self.find_port(side))) as session:
+            for requests in [[CREATE]] + [[SET] * 200 + [GET] * 200] * 25:
+                session.run(requests)
+
+    def take_turn(self, side: int, place: str, pairs: int) -> Readings | None:
+        """None if the follower has become the leader meanwhile."""
+        with Session(port := self.find_port(side)) as session:
+            readings = measure(session, self.options, place, pairs)
+        return readings if self.is_in_place(port) else None
 
 
 def measure(session: Session, options: Options, place: str, pairs: int) -> Readings:
@@ -171,11 +186,10 @@ def main() -> None:
         with ComparedSystems(options, size) as systems:
             systems.start_all()
             for number, side in comparison.turns():
-                with harness.retry(partial(systems.connect, side)) as session:
-                    # Lets Java compile its code.
-                    for requests in [[CREATE]] + [[SET] * 200 + [GET] * 200] * 25 if number == 0 else []:
-                        session.run(requests)
-                    comparison.record(side, measure(session, options, place, pairs))
+                if number == 0:
+                    systems.warm_up(side)
+                turn = partial(systems.take_turn, side, place, pairs)
+                comparison.record(side, harness.wait_for("the follower stays one", turn))
     comparison.print_medians()
     alternating = (sides for name, sides in comparison.results.items() if "alternating" in name)
     sys.exit(any(statistics.median(ours) > RATIO_MAX * statistics.median(theirs) for ours, theirs in alternating))

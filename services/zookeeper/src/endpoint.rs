@@ -31,6 +31,9 @@ pub(crate) const RETENTION_MS: u64 = 10_000;
 /// The time for one call to the cluster. After that the connection closes, and its client tries another node.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Shorter than the validity of a reading of the cluster time.
+const TIME_REFRESH_INTERVAL: Duration = Duration::from_secs(3);
+
 /// The size of each cache on a large node: events, listings and znodes.
 const CACHE_BYTES_MAX: usize = 16 << 20;
 
@@ -134,7 +137,9 @@ impl ZooKeeperEndpoint {
     /// Whether the cluster has reached [`FormatLevel::WHOLE_ZNODE_BATCHES`].
     pub(crate) fn runs_whole_batches(&self) -> bool {
         if !self.runs_whole_batches.load(Ordering::Relaxed) {
-            let level = self.host.chunks().ok().and_then(|chunks| chunks.format_level().ok());
+            // A node without a disk has never been upgraded.
+            let level =
+                self.host.chunks().map_or(Some(FormatLevel::LATEST), |chunks| chunks.format_level().ok());
             self.runs_whole_batches
                 .fetch_or(level >= Some(FormatLevel::WHOLE_ZNODE_BATCHES), Ordering::Relaxed);
         }
@@ -144,6 +149,18 @@ impl ZooKeeperEndpoint {
     /// Only the command for whole batches carries identities other than digests.
     pub(crate) fn has_all_acl_schemes(&self) -> bool {
         self.runs_whole_batches()
+    }
+
+    /// Runs for ever, so that a client's first write after a pause need not ask a quorum for the time.
+    pub(crate) async fn keep_time_cached(&self) {
+        loop {
+            tokio::time::sleep(TIME_REFRESH_INTERVAL).await;
+            if self.statistics.has_connections()
+                && let Err(error) = self.host.cluster_time().await
+            {
+                tracing::debug!(%error, "the cluster time is unavailable");
+            }
+        }
     }
 
     /// Why the connection of `peer` closes after a failed read of the past.

@@ -106,7 +106,7 @@ impl Service for ZooKeeper {
     fn parts(&self, host: &Host) -> Parts {
         let endpoint = Arc::new(ZooKeeperEndpoint::new(host));
         let feed = with_state(&endpoint, async |endpoint, _| {
-            endpoint.hub.run_feed().await;
+            tokio::join!(endpoint.hub.run_feed(), endpoint.keep_time_cached());
             Ok(())
         });
         let revocations = with_state(&endpoint, async |endpoint, _| {

@@ -71,6 +71,10 @@ impl NodeStatistics {
         (registry.last_id, added)
     }
 
+    pub(crate) fn has_connections(&self) -> bool {
+        !self.registry.lock().open.is_empty()
+    }
+
     pub(crate) fn remove_connection(&self, id: u64) {
         let mut registry = self.registry.lock();
         if let Some(TrafficCounts { received, sent, .. }) = registry.open.remove(&id).map(|it| it.counts()) {

@@ -57,7 +57,7 @@ async fn a_session_closes_behind_unanswered_requests() {
     client.send(&Request::CloseSession {});
     drop(client.receive().now_or_never());
     drop(client);
-    until("the session ends", async || observer.stat("/lock").await.is_none()).await;
+    in_time(async { while observer.stat("/lock").await.is_some() {} }).await;
     assert_eq!(observer.stat("/a").await.unwrap().version, 4);
 }
 
