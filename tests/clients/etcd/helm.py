@@ -111,12 +111,14 @@ def check_values(sandbox):
     options = "backup.existingClaim=,backup.s3Url=s3://backups/orders,backup.tokenSecret=own,bootstrap=false"
     options += ",persistence.storageClass=fast,nodeSelector.disk=ssd,imagePullSecrets[0].name=own"
     options += ",services.balancer.mode=redirect,services.balancer.listeners.https.port=8443"
+    options += ",services.etcd.enabled=true,tls.clientAuthority.existingSecret=own"
     validate = "kubectl create --dry-run=server --validate=strict --warnings-as-errors -f"
     sandbox.shell(f"helm lint --strict '{CHART}'; {validate} '{CHART}/../../kubernetes'")
     sandbox.shell(f"{template} --values values.json --set '{options}' | tee rendered | {validate} -")
     rendered = (sandbox.folder / "rendered").read_text()
     assert "listen=0.0.0.0:8080/redirect,https=0.0.0.0:8443,tcp1=0.0.0.0:5432" in rendered
     assert "members =" not in rendered
+    assert "etcd.client_authority=/etc/flotilla/client-authority.pem" in rendered and "path: client-authority.pem" in rendered
     assert f'image: "flotilla:{sandbox.shell("flotilla --version").split()[1]}"' in rendered
 
 
