@@ -2,7 +2,6 @@
 // Browser tests of /trees and its tabs: node trees.js BINARY, with Chromium's path in CHROMIUM. `run` provides both.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
 import { connect } from "node:net";
 import { test } from "node:test";
 import { dev } from "./cluster.js";
@@ -10,16 +9,35 @@ import { BOUNDED, act, audit, eventually, open } from "./page.js";
 
 const MARKUP = "<img src=x onerror=alert(1)>";
 
-/** Sends a handshake, a `create` and `closeSession`, and waits for their replies. */
-async function createZnode(/** @type {number} */ port, /** @type {string} */ path, /** @type {string} */ data) {
+/** @typedef {(number | string)[]} ZooKeeperRequest Its opcode and its fields. */
+
+const EPHEMERAL_SEQUENTIAL = 3;
+
+/** @returns {ZooKeeperRequest} */
+const create = (/** @type {string} */ path, data = "", flags = 0) => [1, path, data, 1, 31, "world", "anyone", flags];
+
+/** Opens a session, sends the requests and waits for their replies. Pings keep the session until its socket closes. */
+async function openSession(/** @type {number} */ port, /** @type {ZooKeeperRequest[]} */ requests) {
   const number = (/** @type {number} */ value) => Buffer.from(Int32Array.of(value).buffer).reverse();
   const sized = (/** @type {Buffer} */ bytes) => Buffer.concat([number(bytes.length), bytes]);
   const frame = (/** @type {(number | string)[]} */ ...fields) =>
     sized(Buffer.concat(fields.map((field) => (typeof field === "string" ? sized(Buffer.from(field)) : number(field)))));
-  const socket = connect(port, "127.0.0.1").resume();
-  socket.write(Buffer.concat([frame(0, 0, 0, 4000, 0, 0, ""), frame(1, 1, path, data, 1, 31, "world", "anyone", 0), frame(2, -11)]));
-  await once(socket, "close");
-  assert(socket.bytesRead > 60);
+  const socket = connect(port, "127.0.0.1").unref();
+  const pings = setInterval(() => socket.write(frame(-2, 11)), 5000).unref();
+  socket.on("close", () => clearInterval(pings));
+  socket.write(Buffer.concat([frame(0, 0, 0, 40000, 0, 0, ""), ...requests.map((fields, index) => frame(index + 1, ...fields))]));
+  let input = Buffer.alloc(0);
+  await new Promise((resolve, reject) => {
+    socket.on("error", reject).on("close", () => reject(new Error("the node closed the connection")));
+    socket.on("data", (bytes) => {
+      input = Buffer.concat([input, Buffer.from(bytes)]);
+      while (input.length >= 4 && input.length >= 4 + input.readInt32BE()) {
+        if (input.readInt32BE(4) === requests.length) resolve(undefined);
+        input = input.subarray(4 + input.readInt32BE());
+      }
+    });
+  });
+  return socket;
 }
 
 test("trees", BOUNDED, async (t) => {
@@ -27,11 +45,12 @@ test("trees", BOUNDED, async (t) => {
   const { page, faults } = await open(`${url(1)}/trees`);
   const follow = (/** @type {string} */ name) => page.locator("tbody").getByRole("link", { name, exact: true }).click();
   const column = (/** @type {number} */ number) => page.locator(`tbody td:nth-child(${number})`).allTextContents();
-  const put = (/** @type {string} */ value) =>
-    eventually(async () => {
-      const body = JSON.stringify({ key: btoa(MARKUP), value: btoa(value) });
-      assert((await fetch(`http://127.0.0.1:${port + 171}/v3/kv/put`, { method: "POST", body })).ok);
-    });
+  const choose = (/** @type {string} */ name) => page.locator("main").getByRole("link", { name, exact: true }).click();
+  const expectColumn = (/** @type {number} */ number, /** @type {string[]} */ cells) =>
+    eventually(async () => assert.deepEqual(await column(number), cells));
+  const etcd = (/** @type {string} */ path, /** @type {object} */ request) =>
+    eventually(async () => assert((await fetch(`http://127.0.0.1:${port + 171}/v3/${path}`, { method: "POST", body: JSON.stringify(request) })).ok));
+  const put = (/** @type {string} */ value, key = MARKUP, lease = 0) => etcd("kv/put", { key: btoa(key), value: btoa(value), lease });
 
   await t.test("a tree leads to its keys at any revision, and a key to its versions, all as text", async () => {
     await put("first");
@@ -57,7 +76,7 @@ test("trees", BOUNDED, async (t) => {
   });
 
   await t.test("the ZooKeeper tab browses the znodes, with names and data as text", async () => {
-    await eventually(() => createZnode(port + 181, `/${MARKUP}`, MARKUP));
+    await eventually(() => openSession(port + 181, [create(`/${MARKUP}`, MARKUP)]));
     await page.goto(`${url(2)}/trees/zookeeper`);
     assert.deepEqual(await column(1), [MARKUP, "zookeeper"]);
     await audit(page, "zookeeper");
@@ -67,6 +86,67 @@ test("trees", BOUNDED, async (t) => {
     await page.getByLabel("Path").fill("/zookeeper");
     await page.keyboard.press("Enter");
     await eventually(async () => assert.deepEqual(await column(1), ["config", "quota"]));
+  });
+
+  await t.test("an election shows its leader and then its waiters by age, and leads to their leases", async () => {
+    for (let lease = 0x43; lease >= 0x10; lease--) {
+      await etcd("lease/grant", { ID: lease, TTL: 600 });
+      await put(`\xff${MARKUP}`, `\xfe${MARKUP}/${lease.toString(16)}`, lease);
+    }
+    await page.goto(`${url(2)}/trees/etcd`);
+    await choose("Locks and elections");
+    await eventually(async () => assert.deepEqual(await page.locator("tbody td").allTextContents(), [`\\xfe${MARKUP}`, "43", `\\xff${MARKUP}`, "51"]));
+    await follow(`\\xfe${MARKUP}`);
+    await expectColumn(1, ["holds", ...Array(49).fill("waits")]);
+    await choose("Next page");
+    await expectColumn(1, ["waits", "waits"]);
+    await audit(page, "trees-lock");
+    await follow("10");
+    await expectColumn(1, [`\\xfe${MARKUP}/10`]);
+    await audit(page, "trees-lease");
+  });
+
+  await t.test("leases and folders have pages", async () => {
+    await page.goto(`${url(2)}/trees/tree/etcd/leases`);
+    await choose("Next page");
+    await expectColumn(1, ["42", "43"]);
+    await page.goto(`${url(2)}/trees/tree/etcd`);
+    await choose("Folders");
+    await expectColumn(1, [MARKUP, `\\xfe${MARKUP}/`]);
+    await follow(`\\xfe${MARKUP}/`);
+    await choose("Next page");
+    await expectColumn(1, ["42", "43"]);
+  });
+
+  await t.test("any node shows who holds a ZooKeeper lock, and the sessions of its waiters", async () => {
+    const claim = (/** @type {string} */ name) => create(`/${MARKUP}/${name}`, MARKUP, EPHEMERAL_SEQUENTIAL);
+    const holder = await openSession(port + 181, [[100, 0, "digest", `${MARKUP}:secret`], claim("f__lock__")]);
+    await openSession(port + 183, Array(51).fill(claim("_c_a-lock-")));
+    await page.goto(`${url(2)}/trees/zookeeper`);
+    await choose("Locks and elections");
+    await expectColumn(4, [`127.0.0.1:${holder.localPort}`]);
+    await expectColumn(6, [`digest:${MARKUP}`]);
+    await follow(`/${MARKUP}`);
+    await expectColumn(1, ["holds", ...Array(49).fill("waits")]);
+    await choose("Next page");
+    await expectColumn(6, ["3", "3"]);
+    await audit(page, "zookeeper-lock");
+    await page.getByRole("link", { name: /^0x/ }).first().click();
+    await choose("Next page");
+    await follow(`/${MARKUP}/_c_a-lock-0000000051`);
+    await expectColumn(3, ["3"]);
+    await choose("Sessions");
+    await page.getByRole("cell", { name: `127.0.0.1:${holder.localPort}` }).waitFor();
+    await audit(page, "zookeeper-sessions");
+  });
+
+  await t.test("a deleted znode keeps its history", async () => {
+    await api("PUT", "/v1/trees/zookeeper", { retention_ms: 0 });
+    await openSession(port + 181, [create("/gone", "first\0"), [5, "/gone", MARKUP, -1], [2, "/gone", -1]]);
+    await page.goto(`${url(2)}/trees/zookeeper?path=/gone`);
+    await choose("History");
+    await expectColumn(2, ["deleted", MARKUP, "first\\u0000"]);
+    await audit(page, "zookeeper-history");
   });
 
   await t.test("a tree gets another retention, and is deleted", async () => {
