@@ -18,6 +18,7 @@ use crate::operations::is_write;
 use crate::refusals::{FRAME_LENGTH, NO_TOKEN, refuse};
 use crate::session::Session;
 use crate::socket::FramedSocket;
+use crate::statistics::LastReply;
 use crate::watches::WatchSet;
 use access::MemoryAccount;
 use futures_util::FutureExt;
@@ -90,8 +91,8 @@ pub(crate) async fn serve(
         (credentials.x509, credentials.address) = (subject, Some(address));
     }
     let response_memory = endpoint.response_memory.with_holder(connection.holder());
-    let (id, statistics) = endpoint.statistics.add_connection(peer);
-    scopeguard::defer! { endpoint.statistics.remove_connection(id); }
+    let (id, statistics) = endpoint.statistics.connections.add(peer);
+    scopeguard::defer! { endpoint.statistics.connections.remove(id); }
     let mut socket = FramedSocket::new(connection, &endpoint.request_memory, &statistics);
     let Some(session) = Box::pin(shake_hands(&endpoint, &mut socket, auth.is_good())).await? else {
         return Ok(());
@@ -101,7 +102,7 @@ pub(crate) async fn serve(
         auth,
         proof,
         credentials,
-        watches: WatchSet::new(&endpoint, peer, session.incarnation),
+        watches: WatchSet::new(&endpoint, peer, &session),
         link: SessionLink::new(socket, session, &endpoint.tree),
         response_memory,
         write_batch_max: BATCH_REQUESTS_MAX,
@@ -191,6 +192,7 @@ impl ClientConnection<'_> {
     }
 
     async fn run(&mut self) -> Result<(), Failure> {
+        self.publish_identity();
         // The first `permitted` requests of the queue have passed the rate limits.
         let (mut queue, mut permitted, mut heard) = (VecDeque::<QueuedRequest>::new(), 0, Instant::now());
         let mut silence = pin!(sleep_until(heard + self.link.session.timeout()));
@@ -233,7 +235,7 @@ impl ClientConnection<'_> {
                 let is_open = self.answer_next(&requests[..permitted]).await?;
                 permitted -= self.answered.len();
                 heard = Instant::now();
-                self.endpoint.statistics.record(&self.answered, heard - began);
+                self.record_step(requests, began, heard);
                 queue.drain(..self.answered.len());
                 self.answered.clear();
                 if !is_open {
@@ -255,6 +257,24 @@ impl ClientConnection<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Counts the requests of `queue` that the step has answered.
+    fn record_step(&self, queue: &[QueuedRequest], began: Instant, ended: Instant) {
+        self.endpoint.statistics.record(&self.answered, ended - began);
+        if let Some((queued, &(opcode, _))) = queue.iter().zip(&self.answered).next_back() {
+            let reply = LastReply { opcode, zxid: self.link.session.floor, at: ended };
+            self.link.socket.statistics.record_step(queued.xid, reply, self.answered.len(), ended - began);
+            if matches!(queued.request, Some(Request::Auth { .. })) {
+                self.publish_identity();
+            }
+        }
+    }
+
+    fn publish_identity(&self) {
+        if let Response::Identities(logins) = self.identities() {
+            self.link.socket.statistics.set_identity(&self.auth.caller(), &logins);
+        }
     }
 
     /// A bad frame closes the connection only after those before it are answered, one of which may be the client's token.

@@ -1,5 +1,6 @@
 //! What the connections of a node share.
 
+use crate::census::ZnodeCensus;
 use crate::event_hub::{EventHub, EventHubState};
 use crate::listing::ChildLister;
 use crate::refusals::{BEHIND_HISTORY, refuse};
@@ -50,6 +51,7 @@ pub(crate) struct ZooKeeperEndpoint {
     pub(crate) listings: ChildLister,
     /// The znodes of events and of restored watches, without their data.
     pub(crate) znode_reads: SharedReads<ZnodeBatch>,
+    pub(crate) census: ZnodeCensus,
     pub(crate) statistics: NodeStatistics,
     pub(crate) renewal_budgets: Mutex<RenewalBudgets>,
     pub(crate) revocations: RevokedSessionCloser,
@@ -84,6 +86,7 @@ impl ZooKeeperEndpoint {
             znode_reads: SharedReads::new(cache_bytes, ZNODE_READ_BYTES),
             stale_tree,
             tree,
+            census: ZnodeCensus::default(),
             statistics: NodeStatistics::new(host),
             renewal_budgets: Mutex::default(),
             revocations: RevokedSessionCloser::default(),

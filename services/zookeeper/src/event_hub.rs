@@ -280,7 +280,7 @@ mod tests {
     }
 
     fn watch(state: &mut EventHubState, path: &str) -> (ConnectionSlot, Arc<Notify>) {
-        let (slot, wakeup) = (state.table.open_slot(), Arc::default());
+        let (slot, wakeup) = (state.table.open_slot(1), Arc::default());
         state.subscribe(slot, &at(5), &wakeup);
         state.table.add(slot, path, WatchKinds::DATA).unwrap();
         (slot, wakeup)

@@ -1,27 +1,22 @@
 //! The commands that monitors send in place of a handshake. The line `auth TOKEN` may come first.
+//!
+//! Monitors parse the answers with regular expressions, so they have ZooKeeper's layout. A figure without a meaning here is left out.
+
+mod ensemble;
+mod listings;
+mod server_report;
 
 use crate::endpoint::ZooKeeperEndpoint;
-use crate::statistics::{LatencySummary, TrafficCounts};
-use crate::znode_reader::count_descendants;
-use client::tree::{TreeError, TreeState};
-use service_host::{Connection, Failure};
-use std::net::SocketAddr;
+use crate::settings::{PUBLIC_WORDS, PublicWords, WORDS};
+use server_report::{ServerReport, VERSION, version_line};
+use service_host::{Caller, Connection, ConnectionAuth, Failure, PermissionTarget, Right};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-/// It begins with the release whose protocol this is. Clients choose their requests by that.
-const VERSION: &str = concat!("3.8.0-flotilla-", env!("CARGO_PKG_VERSION"));
 
 /// Monitors look for this text.
 const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests\n";
 
-struct ServerReport {
-    state: TreeState,
-    mode: &'static str,
-    znodes: u64,
-    latency: LatencySummary,
-    total: TrafficCounts,
-    connections: Vec<(SocketAddr, TrafficCounts)>,
-}
+/// What a listing holds at a time: one page, as read and as text.
+const LISTING_BYTES: usize = 1 << 20;
 
 pub(crate) async fn answer(
     endpoint: &ZooKeeperEndpoint,
@@ -36,75 +31,88 @@ pub(crate) async fn answer(
         }
         connection.read_exact(&mut word).await?;
     }
-    let word = String::from_utf8_lossy(&word);
-    let text = match &word[..] {
+    let word = word.escape_ascii().to_string();
+    let text = match check_access(endpoint, &auth, &word) {
+        Ok(()) => execute(endpoint, &word, &mut connection).await.unwrap_or_else(|error| {
+            tracing::debug!(%error, %word, "the ZooKeeper endpoint cannot answer a monitor");
+            NOT_SERVING.into()
+        }),
+        Err(reason) => {
+            // aiozk reads the version here before it connects, and `envi` tells it to anyone.
+            let version = if word == "srvr" { version_line() } else { String::new() };
+            format!("{version}{word} is not executed because {reason}.\n")
+        }
+    };
+    connection.write_all(text.as_bytes()).await?;
+    Ok(connection.flush().await?)
+}
+
+fn check_access(endpoint: &ZooKeeperEndpoint, auth: &ConnectionAuth, word: &str) -> Result<(), &'static str> {
+    // A public port admits clients as anybody, but ACLs still apply to them.
+    let is_trusted = !auth.is_asked() || auth.caller() != Caller::Anybody;
+    let may =
+        |right, service| is_trusted && auth.caller().may(right, PermissionTarget::Service(service)).is_ok();
+    match word {
+        "ruok" | "isro" | "envi" => Ok(()),
+        _ if !WORDS.contains(&word) => Err("it is not in the whitelist"),
+        _ if endpoint.host.custom_setting::<PublicWords>(&PUBLIC_WORDS).contains(word) => Ok(()),
+        _ if !auth.is_good() => Err(
+            "it needs a token: send the line `auth TOKEN` first, or add it to services.zookeeper.public_words",
+        ),
+        "dump" | "wchc" | "wchp" if !may(Right::Read, "trees") => {
+            Err("it shows paths that ACLs hide, so its token needs the service `trees` too")
+        }
+        "crst" | "srst" if !may(Right::Write, "zookeeper") => Err("its token needs the role `write`"),
+        _ => Ok(()),
+    }
+}
+
+/// Sends the word's listing, if it has one, and returns the rest of the answer.
+async fn execute(
+    endpoint: &ZooKeeperEndpoint,
+    word: &str,
+    output: &mut Connection,
+) -> Result<String, Failure> {
+    let account = endpoint.response_memory.with_holder(output.holder());
+    let _memory = match word {
+        "dump" | "wchc" | "wchp" => account.reserve_capped(LISTING_BYTES..=LISTING_BYTES).await?,
+        _ => account.empty(),
+    };
+    Ok(match word {
         "ruok" => "imok".into(),
         "isro" => "rw".into(),
         "envi" => format!("Environment:\nzookeeper.version={VERSION}\n"),
-        "srvr" | "stat" | "mntr" if !auth.is_good() => {
-            format!("{word} is not executed because it needs a token: send the line `auth TOKEN` first.\n")
+        "conf" => server_report::format_configuration(endpoint, output.local()?, output.is_secure()),
+        "mntr" => ServerReport::gather(endpoint).await?.format_metrics(endpoint).await?,
+        "srvr" => {
+            let summary = ServerReport::gather(endpoint).await?.format_summary();
+            format!("{}{summary}", version_line())
         }
-        "srvr" | "stat" | "mntr" => match ServerReport::gather(endpoint).await {
-            Ok(report) if word == "mntr" => report.to_metrics(),
-            Ok(report) => report.to_summary(word == "stat"),
-            Err(error) => {
-                tracing::debug!(%error, "the ZooKeeper endpoint cannot read its tree");
-                NOT_SERVING.into()
-            }
-        },
-        _ => format!("{} is not executed because it is not in the whitelist.\n", word.escape_default()),
-    };
-    Ok(connection.write_all(text.as_bytes()).await?)
-}
-
-impl ServerReport {
-    async fn gather(endpoint: &ZooKeeperEndpoint) -> Result<Self, TreeError> {
-        let (state, cluster) = (endpoint.open_tree().await?, endpoint.host.client().cluster().await?);
-        let group = cluster.group(cluster.group_of(cluster.shard_of(endpoint.tree.routing_key())));
-        let is_leader = group.and_then(|group| group.leader) == Some(endpoint.host.node());
-        let znodes = 1 + count_descendants(&endpoint.stale_tree, "/", state.revision).await?;
-        let (total, connections) = endpoint.statistics.traffic();
-        let mode = if is_leader { "leader" } else { "follower" };
-        Ok(Self { state, mode, znodes, latency: endpoint.statistics.latency(), total, connections })
-    }
-
-    fn to_summary(&self, has_clients: bool) -> String {
-        let Self { mode, znodes, latency, total: TrafficCounts { received, sent, queued, .. }, .. } = self;
-        let clients = self.connections.iter().map(|(peer, TrafficCounts { received, sent, queued, .. })| {
-            format!(" /{peer}[1](queued={queued},recved={received},sent={sent})\n")
-        });
-        let clients =
-            if has_clients { format!("Clients:\n{}\n", String::from_iter(clients)) } else { String::new() };
-        format!(
-            "Zookeeper version: {VERSION}, built on flotilla\n{clients}Latency min/avg/max: {}/{:.4}/{}\nReceived: {received}\n\
-             Sent: {sent}\nConnections: {}\nOutstanding: {queued}\nZxid: {:#x}\nMode: {mode}\nNode count: {znodes}\n",
-            latency.min.unwrap_or_default().as_millis(),
-            latency.mean_ms(),
-            latency.max.as_millis(),
-            self.connections.len(),
-            self.state.revision,
-        )
-    }
-
-    fn to_metrics(&self) -> String {
-        let texts = [
-            ("version", format!("{VERSION}, built on flotilla")),
-            ("server_state", self.mode.into()),
-            ("avg_latency", format!("{:.4}", self.latency.mean_ms())),
-        ];
-        let numbers = [
-            ("max_latency", self.latency.max.as_millis() as u64),
-            ("min_latency", self.latency.min.unwrap_or_default().as_millis() as u64),
-            ("packets_received", self.total.received),
-            ("packets_sent", self.total.sent),
-            ("num_alive_connections", self.connections.len() as u64),
-            ("outstanding_requests", self.total.queued),
-            ("znode_count", self.znodes),
-            ("watch_count", self.total.watched_paths),
-            ("global_sessions", self.state.leases),
-            ("approximate_data_size", self.state.bytes),
-        ];
-        let all = texts.into_iter().chain(numbers.map(|(name, number)| (name, number.to_string())));
-        all.map(|(name, value)| format!("zk_{name}\t{value}\n")).collect()
-    }
+        "stat" => {
+            let summary = ServerReport::gather(endpoint).await?.format_summary();
+            output.write_all(format!("{}Clients:\n", version_line()).as_bytes()).await?;
+            listings::send_connections(endpoint, None, output).await?;
+            format!("\n{summary}")
+        }
+        "cons" => {
+            let now_ms = endpoint.host.cluster_time().await?.agreed_unix_ms();
+            listings::send_connections(endpoint, Some(now_ms), output).await.map(|()| "\n".to_owned())?
+        }
+        "dump" => listings::send_dump(endpoint, output).await.map(|()| String::new())?,
+        "wchc" => listings::send_watches_by_session(endpoint, output).await.map(|()| "\n".to_owned())?,
+        "wchp" => listings::send_watches_by_path(endpoint, output).await.map(|()| "\n".to_owned())?,
+        "wchs" => {
+            let [connections, paths, watches] = endpoint.hub.state.lock().table.totals();
+            format!("{connections} connections watching {paths} paths\nTotal watches:{watches}\n")
+        }
+        "crst" => {
+            endpoint.statistics.connections.reset_each();
+            "Connection stats reset.\n".into()
+        }
+        "srst" => {
+            endpoint.statistics.reset();
+            "Server stats reset.\n".into()
+        }
+        _ => unreachable!("an unknown word is refused"),
+    })
 }

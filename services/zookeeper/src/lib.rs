@@ -10,6 +10,7 @@
 //! A connection does one of these at a time, so its requests take effect in order, and its zxids never go back. A node keeps nothing
 //! but its clients' watches, which they set again after a reconnect. The manual's page on ZooKeeper lists the differences.
 
+mod census;
 mod connection;
 mod credentials;
 mod endpoint;
@@ -29,6 +30,7 @@ mod renewal_budget;
 mod revocations;
 mod sasl;
 mod session;
+mod session_clients;
 mod settings;
 mod socket;
 mod statistics;
@@ -125,6 +127,7 @@ impl Service for ZooKeeper {
         parts
             .task(Task::on_every_node("revocations", revocations).survive_pauses())
             .task(Task::on_every_node("watches", feed).survive_pauses())
+            .routes(session_clients::routes())
             .page(page::console_page())
     }
 }

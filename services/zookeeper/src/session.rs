@@ -149,6 +149,7 @@ impl Session {
         self.floor = revision;
         let epoch =
             if let SessionOwnership::Held { epoch, .. } = self.ownership { epoch } else { self.floor };
+        socket.statistics.set_session(self.id, epoch, self.timeout_ms);
         (self.ownership, socket.send_deadline) =
             (SessionOwnership::Held { epoch, renewed: sent }, Some(sent + self.timeout() + self.slack()));
     }

@@ -8,11 +8,29 @@ use std::str::FromStr;
 /// The longest session timeout that can be set: a day.
 const TIMEOUT_MS_MAX: u32 = 24 * 3_600_000;
 
-pub(crate) const ALL: [CustomSetting; 5] =
-    [CLIENT_AUTHORITY, SESSION_TIMEOUT_MS_MIN, SESSION_TIMEOUT_MS_MAX, SUPER_DIGEST, WATCH_BYTES_MAX];
+pub(crate) const ALL: [CustomSetting; 6] = [
+    PUBLIC_WORDS,
+    CLIENT_AUTHORITY,
+    SESSION_TIMEOUT_MS_MIN,
+    SESSION_TIMEOUT_MS_MAX,
+    SUPER_DIGEST,
+    WATCH_BYTES_MAX,
+];
 
 pub(crate) const CLIENT_AUTHORITY: CustomSetting = CustomSetting::client_authority(
     "PEM file with the CAs of client certificates. A certificate gives an x509 identity, and stands for the token that has chosen its subject.",
+);
+
+/// The four-letter words that the endpoint knows.
+pub(crate) const WORDS: [&str; 14] = [
+    "conf", "cons", "crst", "dump", "envi", "isro", "mntr", "ruok", "srst", "srvr", "stat", "wchc", "wchp",
+    "wchs",
+];
+
+pub(crate) const PUBLIC_WORDS: CustomSetting = CustomSetting::new::<PublicWords>(
+    "public_words",
+    "",
+    "The four-letter words that need no token, beside ruok, isro and envi: a list with commas, or * for all.",
 );
 
 pub(crate) const SESSION_TIMEOUT_MS_MIN: CustomSetting = CustomSetting::new::<SessionTimeout>(
@@ -47,6 +65,26 @@ pub(crate) fn default_watch_bytes(memory: &RequestMemory) -> usize {
 pub(crate) struct SessionTimeout(pub(crate) u32);
 
 pub(crate) struct SuperDigest(pub(crate) Option<String>);
+
+pub(crate) struct PublicWords(Vec<String>);
+
+impl PublicWords {
+    pub(crate) fn contains(&self, word: &str) -> bool {
+        self.0.iter().any(|listed| listed == word || listed == "*")
+    }
+}
+
+impl FromStr for PublicWords {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let words = text.split(',').map(str::trim).filter(|word| !word.is_empty());
+        match words.clone().find(|word| *word != "*" && !WORDS.contains(word)) {
+            Some(word) => Err(format!("must be * or some of {}, not {word}", WORDS.join(", "))),
+            None => Ok(Self(words.map(str::to_owned).collect())),
+        }
+    }
+}
 
 impl FromStr for SessionTimeout {
     type Err = String;

@@ -58,6 +58,7 @@ struct WatchedPath {
 
 #[derive(Default)]
 struct ConnectionWatches {
+    session: i64,
     /// A bitmap without its empty words.
     path_ids: BTreeMap<u64, u64>,
     paths: usize,
@@ -114,11 +115,55 @@ impl WatchTable {
         self.connections[slot.0].paths
     }
 
-    pub(crate) fn open_slot(&mut self) -> ConnectionSlot {
-        self.free_slots.pop().unwrap_or_else(|| {
+    /// The connections with watches, the watched paths, and the pairs of both.
+    pub(crate) fn totals(&self) -> [usize; 3] {
+        let counts = self.connections.iter().map(|it| it.paths).filter(|paths| *paths > 0);
+        [counts.clone().count(), self.paths.len(), counts.sum()]
+    }
+
+    /// Visits each path with its sessions, from a cursor on, until `visit` returns false. Returns the next cursor.
+    pub(crate) fn visit_paths(
+        &self,
+        first_id: u64,
+        visit: &mut dyn FnMut(&str, &[i64]) -> bool,
+    ) -> Option<u64> {
+        for (id, path) in self.by_id.range(first_id..) {
+            let slots = self.paths[path].words.iter().flat_map(|&(index, word)| slots_in(index, word));
+            if !visit(path, &Vec::from_iter(slots.map(|slot| self.connections[slot.0].session))) {
+                return Some(id + 1);
+            }
+        }
+        None
+    }
+
+    /// The same for each session with each of its paths.
+    pub(crate) fn visit_watches(
+        &self,
+        (first_slot, first_id): (usize, u64),
+        visit: &mut dyn FnMut(i64, &str) -> bool,
+    ) -> Option<(usize, u64)> {
+        for (slot, connection) in self.connections.iter().enumerate().skip(first_slot) {
+            let first_id = if slot == first_slot { first_id } else { 0 };
+            let ids = connection
+                .path_ids
+                .range(first_id / 64..)
+                .flat_map(|(&index, &word)| path_ids_in(index, word));
+            for id in ids.filter(|id| *id >= first_id) {
+                if !visit(connection.session, &self.by_id[&id]) {
+                    return Some((slot, id + 1));
+                }
+            }
+        }
+        None
+    }
+
+    pub(crate) fn open_slot(&mut self, session: i64) -> ConnectionSlot {
+        let slot = self.free_slots.pop().unwrap_or_else(|| {
             self.connections.push(ConnectionWatches::default());
             ConnectionSlot(self.connections.len() - 1)
-        })
+        });
+        self.connections[slot.0].session = session;
+        slot
     }
 
     /// Removes some of the connection's watches. If there are none, it frees the slot and returns true.
@@ -127,8 +172,8 @@ impl WatchTable {
             self.free_slots.push(slot);
             return true;
         };
-        for bit in (0..64_u64).filter(|bit| word & (1_u64 << *bit) != 0) {
-            let path = self.by_id[&(index * 64 + bit)].clone();
+        for id in path_ids_in(index, word) {
+            let path = self.by_id[&id].clone();
             self.remove(slot, &path, WatchKinds::ANY);
         }
         false
@@ -176,12 +221,7 @@ impl WatchTable {
                 lineage(&event.path).for_each(|path| include(path, WatchKinds::RECURSIVE.0));
             }
         }
-        let mut concerned = Vec::new();
-        for (index, word) in union {
-            let slots = (index * SLOTS_PER_WORD..(index + 1) * SLOTS_PER_WORD).map(ConnectionSlot);
-            concerned.extend(slots.filter(|slot| slot.kinds_in(word).0 != 0));
-        }
-        concerned
+        union.into_iter().flat_map(|(index, word)| slots_in(index, word)).collect()
     }
 
     /// Which of the `events` at `indexes` the connection gets. They use up its one-shot watches.
@@ -304,6 +344,15 @@ impl ConnectionWatches {
     }
 }
 
+fn slots_in(index: usize, word: u64) -> impl Iterator<Item = ConnectionSlot> {
+    let slots = (index * SLOTS_PER_WORD..(index + 1) * SLOTS_PER_WORD).map(ConnectionSlot);
+    slots.filter(move |slot| slot.kinds_in(word).0 != 0)
+}
+
+fn path_ids_in(index: u64, word: u64) -> impl Iterator<Item = u64> {
+    (0..64_u64).filter(move |bit| word & (1_u64 << *bit) != 0).map(move |bit| index * 64 + bit)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -318,7 +367,7 @@ mod tests {
     }
 
     fn watch(table: &mut WatchTable, mut numbers: Range<usize>) -> Result<(), Refusal<'static>> {
-        let slot = table.open_slot();
+        let slot = table.open_slot(1);
         numbers.try_for_each(|number| table.add(slot, &format!("/{number:059}"), WatchKinds::DATA))
     }
 
@@ -364,7 +413,7 @@ mod tests {
         ];
         let mut table = small_table();
         for (kinds, indexes, is_persistent) in cases {
-            let [.., neighbour, slot] = [(); 8].map(|()| table.open_slot());
+            let [.., neighbour, slot] = [(); 8].map(|()| table.open_slot(1));
             table.add(slot, "/a", kinds).unwrap();
             assert_eq!(table.find_concerned(&events), [slot]);
             assert!(table.fire(neighbour, &events, 0..5).is_empty());

@@ -8,6 +8,7 @@ use crate::endpoint::ZooKeeperEndpoint;
 use crate::event_hub::{EventHubState, WatchBacklog};
 use crate::event_log::{EventPage, ZnodeEvent};
 use crate::link::SessionLink;
+use crate::session::Session;
 use crate::watch_table::{ConnectionSlot, FiredWatch, WatchKinds};
 use crate::znode_reader::{ZnodeLookup, read_znodes, with_size};
 use client::tree::{ChangeCursor, TreeError, TreeRefusal};
@@ -23,6 +24,7 @@ use zookeeper_wire::EventKind;
 pub(crate) struct WatchSet<'a> {
     endpoint: &'a ZooKeeperEndpoint,
     peer: SocketAddr,
+    session: i64,
     /// From the first watch on. Without one, a connection does not make its node follow the tree.
     slot: Option<ConnectionSlot>,
     wakeup: Arc<Notify>,
@@ -33,9 +35,9 @@ pub(crate) struct WatchSet<'a> {
 }
 
 impl<'a> WatchSet<'a> {
-    pub(crate) fn new(endpoint: &'a ZooKeeperEndpoint, peer: SocketAddr, incarnation: u64) -> Self {
-        let sent = FeedPosition { incarnation, next: ChangeCursor::start_of(1) };
-        Self { endpoint, peer, slot: None, wakeup: Arc::default(), paths: 0, sent }
+    pub(crate) fn new(endpoint: &'a ZooKeeperEndpoint, peer: SocketAddr, session: &Session) -> Self {
+        let sent = FeedPosition { incarnation: session.incarnation, next: ChangeCursor::start_of(1) };
+        Self { endpoint, peer, session: session.id, slot: None, wakeup: Arc::default(), paths: 0, sent }
     }
 
     /// The number of watched paths.
@@ -199,7 +201,7 @@ impl<'a> WatchSet<'a> {
         let (mut state, metrics) = (self.endpoint.hub.state.lock(), &self.endpoint.hub.metrics);
         let slot = *self.slot.get_or_insert_with(|| {
             metrics.streams.inc();
-            state.table.open_slot()
+            state.table.open_slot(self.session)
         });
         let output = change(&mut state, slot);
         let before = std::mem::replace(&mut self.paths, state.table.count_paths(slot));

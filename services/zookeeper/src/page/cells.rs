@@ -1,0 +1,80 @@
+//! The links and cells that the pages share.
+
+use crate::credentials::display_acl;
+use crate::session_clients::{ClientLocator, SessionClient};
+use maud::html;
+use service_cli::escape::escape_line;
+use service_host::html::{breadcrumbs, render_table, url_encode};
+use service_host::{Failure, Host, Markup};
+use trees::znodes::AclEntry;
+
+/// How much of a znode's data a table shows.
+const CELL_BYTES: usize = 300;
+
+/// `view` is empty for the znode itself, and otherwise begins with `/`.
+pub(super) fn view_url(view: &str, path: &str) -> String {
+    format!("/trees/zookeeper{view}?path={}", url_encode(path))
+}
+
+pub(super) fn session_url(session: i64) -> String {
+    format!("/trees/zookeeper/session?id={session:#x}")
+}
+
+pub(super) fn session_link(session: i64) -> Markup {
+    html! { a href=(session_url(session)) { (format!("{session:#x}")) } }
+}
+
+pub(super) fn znode_link(path: &str) -> Markup {
+    html! { a href=(view_url("", path)) { (escape_line(path)) } }
+}
+
+pub(super) fn next_page_link(url: &str, first: &str) -> Markup {
+    html! { p.small.soft.below { a href={ (url) (if url.contains('?') { "&" } else { "?" }) "from=" (url_encode(first)) } { "Next page" } } }
+}
+
+pub(super) fn render_heading(title: &str) -> Markup {
+    breadcrumbs(&[("Root", "/trees/zookeeper")], &escape_line(title))
+}
+
+pub(super) fn render_preview(data: &[u8]) -> Markup {
+    html! { code { (escape_line(&data[..data.len().min(CELL_BYTES)])) } @if data.len() > CELL_BYTES { "…" } }
+}
+
+/// A table whose rows each belong to a session. It adds the columns for the session and its client.
+pub(super) async fn render_with_clients(
+    host: &Host,
+    label: &str,
+    columns: &[&str],
+    rows: Vec<(i64, Markup)>,
+) -> Result<Markup, Failure> {
+    let (sessions, cells): (Vec<i64>, Vec<Markup>) = rows.into_iter().unzip();
+    let mut locator = ClientLocator::new(host).await?;
+    let clients = locator.locate(&sessions).await;
+    let absent = if locator.warnings.is_empty() { "not connected" } else { "unknown" };
+    let render_client = |client: Option<SessionClient>| match client {
+        Some(client) => {
+            html! { td { (client.address) } td.number { (client.node) } td.keys { (client.identity) } }
+        }
+        None => html! { td.soft { (absent) } td {} td {} },
+    };
+    let columns = [columns, &["session", "address", "node", "identity"]].concat();
+    Ok(html! {
+        @for warning in &locator.warnings { p.warning { (warning) } }
+        (render_table(label, &columns, html! {
+            @for ((cells, session), client) in cells.into_iter().zip(sessions).zip(clients) {
+                tr { (cells) td { (session_link(session)) } (render_client(client)) }
+            }
+        }))
+    })
+}
+
+/// As `zkCli.sh` takes it, without the digests.
+pub(super) fn describe_acl(stored: &[AclEntry]) -> String {
+    let entries = display_acl(stored, false).into_iter().map(|AclEntry { permissions, scheme, id }| {
+        let letters = [(4, 'c'), (8, 'd'), (1, 'r'), (2, 'w'), (16, 'a')]
+            .into_iter()
+            .filter(|(bit, _)| permissions.0 & bit != 0);
+        format!("{scheme}:{id}:{}", String::from_iter(letters.map(|(_, letter)| letter)))
+    });
+    escape_line(Vec::from_iter(entries).join(", "))
+}
