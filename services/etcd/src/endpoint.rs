@@ -3,7 +3,10 @@
 use crate::cut_off::DismissedClients;
 use crate::messages::{HeaderResponse, ResponseHeader};
 use crate::monitoring_state::MonitoringState;
-use crate::settings::{CLIENT_AUTHORITY, PROGRESS_INTERVAL_MS, TXN_OPS_MAX, TreePort, WATCH_BYTES_MAX};
+use crate::settings::{
+    CLIENT_AUTHORITY, PROGRESS_INTERVAL_MS, REQUEST_BYTES_MAX, RequestSizeLimit, TXN_OPS_MAX, TreePort,
+    WATCH_BYTES_MAX,
+};
 use crate::status::Status;
 use access::{Caller, MemoryAccount, MemoryClass, PermissionTarget};
 use client::tree::{ChangeDetail, Tree, TreeState};
@@ -35,6 +38,7 @@ pub(crate) struct EtcdEndpoint {
     pub(crate) watch_metrics: WatchMetrics,
     pub(crate) client_authority: Option<ClientAuthority>,
     pub(crate) progress_interval: Duration,
+    pub(crate) request_limit: RequestSizeLimit,
     pub(crate) txn_ops_max: usize,
     pub(crate) request_memory: MemoryAccount,
     pub(crate) response_memory: MemoryAccount,
@@ -82,6 +86,7 @@ impl EtcdEndpoint {
             tree,
             client_authority: host.client_authority(&CLIENT_AUTHORITY),
             progress_interval: Duration::from_millis(host.custom_setting(&PROGRESS_INTERVAL_MS)),
+            request_limit: host.custom_setting(&REQUEST_BYTES_MAX),
             txn_ops_max: host.custom_setting(&TXN_OPS_MAX),
             request_memory: host.memory().account("etcd requests", MemoryClass::Write),
             response_memory: host.memory().account("etcd responses", MemoryClass::Read),

@@ -13,9 +13,6 @@ use service_host::count_scans_times;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// The longest request, as in etcd.
-const REQUEST_BYTES_MAX: usize = 2 << 20;
-
 /// A write exists as received, as a command, and in a batch.
 const REQUEST_COPIES: usize = 3;
 
@@ -57,11 +54,12 @@ impl Requests {
     pub(crate) fn new(
         body: BoxStream<'static, Result<Bytes, Status>>,
         encoding: Encoding,
+        bytes_max: usize,
         account: &MemoryAccount,
     ) -> Self {
         Self {
             body,
-            buffer: MessageBuffer::new(encoding, REQUEST_BYTES_MAX),
+            buffer: MessageBuffer::new(encoding, bytes_max),
             memory: account.empty(),
             deadline: None,
         }

@@ -152,7 +152,12 @@ fn run_call(
             Call { endpoint: &endpoint, caller: &caller, peer, requires_leader },
             ResponseChannel { sender, is_stream: method.kind == MethodKind::Stream },
         );
-        let requests = Requests::new(body, Encoding::Json, &endpoint.request_memory);
+        let requests = Requests::new(
+            body,
+            Encoding::Json,
+            endpoint.request_limit.message_bytes(),
+            &endpoint.request_memory,
+        );
         let responses = Responses { sink: &channel, encoding: Encoding::Json, account: &account };
         let (began, mut count) = (Instant::now(), method.counters(&endpoint).start_call());
         let result = method.serve(&call, (requests, responses), authorizer.revoked(caller.clone())).await;

@@ -193,7 +193,12 @@ impl GrpcConnection {
         drop(head);
         let serving = async {
             let call = Call { endpoint: &self.endpoint, caller: &caller?, peer: self.peer, requires_leader };
-            let requests = Requests::new(pieces(body), Encoding::Protobuf, &call.request_memory);
+            let requests = Requests::new(
+                pieces(body),
+                Encoding::Protobuf,
+                call.request_limit.message_bytes(),
+                &call.request_memory,
+            );
             let responses =
                 Responses { sink: &response, encoding: Encoding::Protobuf, account: &self.response_memory };
             method

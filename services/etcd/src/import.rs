@@ -289,11 +289,11 @@ impl Import {
     /// A deletion has version 0, in etcd's events as in a load.
     async fn load(&mut self, kvs: Vec<KeyValue>) -> Result<(), Failure> {
         for kv in kvs {
-            if kv.key.len() > trees::KEY_BYTES_MAX || kv.value.len() > trees::VALUE_BYTES_MAX {
+            if kv.key.len() > trees::KEY_BYTES_MAX || kv.value.len() > trees::LARGE_VALUE_BYTES_MAX {
                 return Err(Failure::Failed(format!(
                     "a key exceeds {} bytes, or its value {}: {}",
                     trees::KEY_BYTES_MAX,
-                    trees::VALUE_BYTES_MAX,
+                    trees::LARGE_VALUE_BYTES_MAX,
                     access::display_key(&kv.key)
                 )));
             }

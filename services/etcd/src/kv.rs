@@ -3,7 +3,7 @@
 //! ```text
 //!   request ─▶ Transaction ─▶ read the values that it compares or keeps ─▶ program ─▶ tree ─▶ read its results
 //!                               ▲                                                      │
-//!                               └──────────────── one of them has changed ─────────────┘
+//!                               └────── one has changed: ask the tree for copies ──────┘
 //! ```
 //!
 //! Results are read whole if they are small and memory is free. Otherwise they are measured, and then sent page by page.
@@ -35,9 +35,6 @@ use streamed_results::StreamedResults;
 use tokio::time::Instant;
 use transaction::{Operation, Transaction};
 use whole_read::read_whole;
-
-/// The longest write: the longest value, with its key in a comparison and in both branches.
-const WRITE_BYTES_MAX: usize = trees::VALUE_BYTES_MAX + (24 << 10);
 
 /// A larger range is streamed. Kubernetes' pages of 500 objects mostly stay below it.
 const WHOLE_RANGE_BYTES_MAX: usize = 4 << 20;
@@ -192,17 +189,22 @@ async fn commit(
     request_bytes: usize,
     transaction: &mut Transaction<'_>,
 ) -> Result<TreeOutcome, Status> {
-    if request_bytes > WRITE_BYTES_MAX {
+    let limit = call.request_limit;
+    if request_bytes > limit.write_bytes()
+        || transaction.any(&|it| matches!(it, Operation::Put(put) if put.value.len() > limit.value_bytes()))
+    {
         return Err(Status::TOO_LARGE);
     }
     let (tree, deadline) = (call.writer()?, Instant::now() + REQUEST_TIMEOUT);
+    let mut has_copies = false;
     loop {
         let values = ValueSnapshot::read(call, transaction).await?;
-        match tree.execute(&TreeCommand::Transaction(values.compile(transaction))).await {
+        match tree.execute(&values.compile(transaction, has_copies)).await {
             Err(TreeError::Refused(TreeRefusal::Changed)) if Instant::now() < deadline => {}
             Err(TreeError::Refused(TreeRefusal::Changed)) => return Err(Status::TIMEOUT),
             outcome => return Ok(outcome?),
         }
+        has_copies = Box::pin(values.request_copies(tree)).await?;
     }
 }
 

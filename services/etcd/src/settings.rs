@@ -14,8 +14,8 @@ pub(crate) struct TreePort {
 pub(crate) const MAIN_PORT: TreePort = TreePort { listener: "clients", tree: "etcd" };
 pub(crate) const EVENTS_PORT: TreePort = TreePort { listener: "events", tree: "etcd-events" };
 
-pub(crate) const ALL: [CustomSetting; 5] =
-    [ADVERTISE, CLIENT_AUTHORITY, PROGRESS_INTERVAL_MS, TXN_OPS_MAX, WATCH_BYTES_MAX];
+pub(crate) const ALL: [CustomSetting; 6] =
+    [ADVERTISE, CLIENT_AUTHORITY, PROGRESS_INTERVAL_MS, REQUEST_BYTES_MAX, TXN_OPS_MAX, WATCH_BYTES_MAX];
 
 pub(crate) const ADVERTISE: CustomSetting = CustomSetting::new::<AdvertisedAddress>(
     "advertise",
@@ -31,6 +31,12 @@ pub(crate) const PROGRESS_INTERVAL_MS: CustomSetting = CustomSetting::new::<NonZ
     "progress_interval_ms",
     "5000",
     "Time between the progress notifications of an idle watcher that asks for them, in ms.",
+);
+
+pub(crate) const REQUEST_BYTES_MAX: CustomSetting = CustomSetting::new::<RequestSizeLimit>(
+    "request_bytes_max",
+    "1572864",
+    "Largest write, in bytes, as etcd's --max-request-bytes; up to 10485760. Larger values that are stored stay readable.",
 );
 
 pub(crate) const TXN_OPS_MAX: CustomSetting = CustomSetting::new::<NonZeroU16>(
@@ -56,5 +62,37 @@ impl FromStr for AdvertisedAddress {
             Some(_) => Ok(Self(Some(text.to_owned()))),
             None => Err(format!("must be host:port, not {text}")),
         }
+    }
+}
+
+/// A value of [`REQUEST_BYTES_MAX`].
+#[derive(Clone, Copy)]
+pub(crate) struct RequestSizeLimit(usize);
+
+impl RequestSizeLimit {
+    /// The copies of a larger request in JSON would exceed the memory that a full node grants one request.
+    const BYTES_MAX: usize = 10 << 20;
+
+    pub(crate) fn value_bytes(self) -> usize {
+        self.0
+    }
+
+    /// The longest value, with its key in a comparison and in both branches.
+    pub(crate) fn write_bytes(self) -> usize {
+        self.0 + (24 << 10)
+    }
+
+    /// The longest message of any method, as in etcd.
+    pub(crate) fn message_bytes(self) -> usize {
+        self.0 + (512 << 10)
+    }
+}
+
+impl FromStr for RequestSizeLimit {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let bytes = text.parse().ok().filter(|bytes| (1..=Self::BYTES_MAX).contains(bytes));
+        bytes.map(Self).ok_or_else(|| format!("must be from 1 to {}, not {text}", Self::BYTES_MAX))
     }
 }

@@ -4,6 +4,7 @@ mod certificates;
 mod grpc;
 mod requests;
 mod robustness;
+mod values;
 
 use embedded_node::etcd::Gateway;
 use embedded_node::{EmbeddedNode, EmbeddedNodeOptions};

@@ -1,15 +1,28 @@
 //! Turns a transaction into a tree's instructions. The state machine reads no values, so those that matter are read here first,
-//! and the program requires that they have not changed.
+//! and the program requires that they have not changed. If they have, the next attempt uses the tree's copies of later writes.
 
 use super::range::read_all;
 use super::transaction::{Condition, Operation, Step, Transaction};
 use crate::endpoint::Call;
 use crate::messages::key_range;
 use access::Reservation;
-use client::tree::{Comparison, Instruction, KeyRange, RangeOptions, TreeEntry, TreeError};
+use client::tree::{
+    Comparison, Instruction, KeyRange, RangeOptions, Tree, TreeCommand, TreeEntry, TreeError,
+};
 use common::btree::CollectBTree;
 use service_host::count_scans_times;
 use std::collections::{BTreeMap, BTreeSet};
+use trees::{ValueComparison, ValueUse};
+
+/// The most keys that a comparison names as failing. It is repeated only if others meanwhile make all of them pass.
+const FAILING_KEYS_MAX: usize = 16;
+
+/// A transaction's instructions so far.
+struct TreeProgram<'p> {
+    instructions: Vec<Instruction<'p>>,
+    /// `None` unless the tree copies the values.
+    value_uses: Option<Vec<ValueUse<'p>>>,
+}
 
 /// The ranges whose values a transaction compares or keeps, each with the revision at which it was read.
 #[derive(Default)]
@@ -31,71 +44,106 @@ impl<'a> ValueSnapshot<'a> {
         Ok(Self { ranges: ranges.into_iter().zip(contents).collect_map(), _memory: Some(memory) })
     }
 
-    /// Also sets the steps' offsets.
-    pub(super) fn compile(&self, transaction: &mut Transaction<'a>) -> Vec<Instruction<'_>> {
-        let mut program = Vec::from_iter(
-            self.ranges.iter().map(|(&range, &(since, _))| Instruction::RequireUnchanged { range, since }),
-        );
-        self.compile_transaction(transaction, &mut program);
-        program
-    }
-
-    /// The layout is `If`, the success branch, and then, if there is one, `Skip` and the failure branch.
-    fn compile_transaction<'p>(
-        &'p self,
-        transaction: &mut Transaction<'a>,
-        program: &mut Vec<Instruction<'p>>,
-    ) {
-        let comparisons = transaction.conditions.iter().filter_map(|condition| match condition {
-            Condition::Counter(comparison) => Some(*comparison),
-            Condition::Value { range, .. } => {
-                (!condition.holds_for(&self.ranges[range].1)).then_some(Comparison::NEVER)
-            }
-        });
-        let all = comparisons.collect();
-        let (at, length) = self.compile_branch(&mut transaction.success, program);
-        let has_failure = !transaction.failure.is_empty();
-        program[at] = Instruction::If { all, else_skip: length + usize::from(has_failure) };
-        if has_failure {
-            let (at, length) = self.compile_branch(&mut transaction.failure, program);
-            program[at] = Instruction::Skip(length);
+    /// Asks the tree to copy what others write to these ranges. Returns false if the cluster's format level is too low.
+    pub(super) async fn request_copies(&self, tree: &Tree) -> Result<bool, TreeError> {
+        let command = TreeCommand::CopyValues(self.ranges.keys().copied().collect());
+        match tree.execute(&command).await {
+            Err(TreeError::Call(client::Error::Rejected { code: client::Code::BadRequest, .. })) => Ok(false),
+            outcome => outcome.map(|_| true),
         }
     }
 
-    /// Leaves room for one instruction before the branch. Returns its index, and the branch's length.
-    fn compile_branch<'p>(
+    /// Also sets the steps' offsets. `has_copies` says that the tree began to copy the values before they were read.
+    pub(super) fn compile(&self, transaction: &mut Transaction<'a>, has_copies: bool) -> TreeCommand<'_> {
+        let unchanged = self.ranges.iter().filter(|_| !has_copies);
+        let mut program = TreeProgram {
+            instructions: unchanged
+                .map(|(&range, &(since, _))| Instruction::RequireUnchanged { range, since })
+                .collect(),
+            value_uses: has_copies.then(Vec::new),
+        };
+        self.compile_transaction(transaction, &mut program);
+        match program.value_uses {
+            Some(uses) => TreeCommand::ValueTransaction(program.instructions, uses),
+            None => TreeCommand::Transaction(program.instructions),
+        }
+    }
+
+    /// The layout is `If`, the success branch, and then, if there is one, `Skip` and the failure branch.
+    fn compile_transaction<'p>(&'p self, transaction: &mut Transaction<'a>, program: &mut TreeProgram<'p>) {
+        let all =
+            transaction.conditions.iter().filter_map(|it| self.compile_condition(it, program)).collect();
+        let (at, length) = self.compile_branch(&mut transaction.success, program);
+        let has_failure = !transaction.failure.is_empty();
+        program.instructions[at] = Instruction::If { all, else_skip: length + usize::from(has_failure) };
+        if has_failure {
+            let (at, length) = self.compile_branch(&mut transaction.failure, program);
+            program.instructions[at] = Instruction::Skip(length);
+        }
+    }
+
+    /// What the program's next instruction, an `If`, must compare for `condition`.
+    fn compile_condition<'p>(
         &'p self,
-        steps: &mut [Step<'a>],
-        program: &mut Vec<Instruction<'p>>,
-    ) -> (usize, usize) {
-        let at = program.len();
-        program.push(Instruction::Skip(0));
+        condition: &Condition<'a>,
+        program: &mut TreeProgram<'p>,
+    ) -> Option<Comparison<'p>> {
+        let (range, relation, operand) = match *condition {
+            Condition::Counter(comparison) => return Some(comparison),
+            Condition::Value { range, relation, operand } => (range, relation, operand),
+        };
+        let (since, entries) = &self.ranges[&range];
+        let Some(uses) = &mut program.value_uses else {
+            return (!condition.holds_for(entries)).then_some(Comparison::NEVER);
+        };
+        let mut failing = entries.iter().filter(|entry| !relation.holds_for(entry.value[..].cmp(operand)));
+        let failing_keys = failing.by_ref().take(FAILING_KEYS_MAX).map(|entry| &entry.key[..]).collect();
+        let has_more_failures = failing.next().is_some();
+        let comparison = Some(ValueComparison { range, relation, operand, failing_keys, has_more_failures });
+        uses.push(ValueUse { instruction: program.instructions.len(), since: *since, comparison });
+        None
+    }
+
+    /// Leaves room for one instruction before the branch. Returns its index, and the branch's length.
+    fn compile_branch<'p>(&'p self, steps: &mut [Step<'a>], program: &mut TreeProgram<'p>) -> (usize, usize) {
+        let at = program.instructions.len();
+        program.instructions.push(Instruction::Skip(0));
         for step in steps {
-            step.offset = program.len();
+            step.offset = program.instructions.len();
             match step.operation {
                 Operation::Range(request) => {
-                    program.extend(request.required_revision().map(Instruction::RequireRevision))
+                    program.instructions.extend(request.required_revision().map(Instruction::RequireRevision))
                 }
                 Operation::Put(put) => {
                     let key = &put.key[..];
-                    program.extend(
+                    program.instructions.extend(
                         (put.ignore_value || put.ignore_lease).then_some(Instruction::RequireKey(key)),
                     );
+                    if put.ignore_value
+                        && let Some(uses) = &mut program.value_uses
+                    {
+                        let since = self.ranges[&KeyRange::Key(key)].0;
+                        uses.push(ValueUse {
+                            instruction: program.instructions.len(),
+                            since,
+                            comparison: None,
+                        });
+                    }
                     let kept = put.ignore_value.then(|| self.ranges[&KeyRange::Key(key)].1.first()).flatten();
                     let value = kept.map_or(&put.value, |entry| &entry.value);
-                    program.push(Instruction::Put {
+                    program.instructions.push(Instruction::Put {
                         key,
                         value,
                         lease: (!put.ignore_lease).then_some(put.lease),
                     });
                 }
-                Operation::Delete(request) => {
-                    program.push(Instruction::Delete(key_range(&request.key, &request.range_end)))
-                }
+                Operation::Delete(request) => program
+                    .instructions
+                    .push(Instruction::Delete(key_range(&request.key, &request.range_end))),
                 Operation::Nested(ref mut nested) => self.compile_transaction(nested, program),
             }
         }
-        (at, program.len() - at - 1)
+        (at, program.instructions.len() - at - 1)
     }
 }
 
