@@ -79,11 +79,7 @@ impl<'a> FramedSocket<'a> {
 
     /// The next frame that has arrived whole. An error consumes nothing.
     pub(crate) fn take_frame(&mut self, is_admitted: bool) -> Result<Option<Bytes>, MalformedMessage> {
-        let bytes_max = if is_admitted {
-            self.connection.message_bytes_max().min(REQUEST_BYTES_MAX)
-        } else {
-            ANONYMOUS_FRAME_BYTES_MAX
-        };
+        let bytes_max = if is_admitted { self.request_bytes_max() } else { ANONYMOUS_FRAME_BYTES_MAX };
         if self.input.first_chunk().is_some_and(|length| u32::from_be_bytes(*length) < HEADER_BYTES) {
             return Err(MalformedMessage);
         }
@@ -114,13 +110,19 @@ impl<'a> FramedSocket<'a> {
         Some(Box::pin(async move { account.reserve_without_deadline(bytes..=bytes).await }))
     }
 
+    /// The setting, unless the node could never reserve the memory for such a request.
+    fn request_bytes_max(&self) -> usize {
+        let covered = (self.account.bytes_max() / REQUEST_COPIES).saturating_sub(size_of::<u32>());
+        self.connection.message_bytes_max().min(covered.max(REQUEST_BYTES_MAX))
+    }
+
     /// How long the next read may make the input. That stays the same throughout a large frame.
     fn next_input_bytes(&self) -> usize {
         match self.input.first_chunk().map(|length| u32::from_be_bytes(*length) as usize) {
             // An idle connection holds no reservation, so the first read of a burst is small.
             _ if self.input.is_empty() => self.read_bytes.min(UNCOUNTED_BYTES_MAX),
             Some(length) if length > UNCOUNTED_BYTES_MAX => {
-                size_of::<u32>() + length.clamp(READ_BYTES_MAX, REQUEST_BYTES_MAX)
+                size_of::<u32>() + length.min(self.request_bytes_max()).max(READ_BYTES_MAX)
             }
             _ => self.input.len() + self.read_bytes,
         }

@@ -145,3 +145,17 @@ async fn an_interrupted_import_is_reported() {
     cli.text("tree delete etcd --yes").await;
     assert!(node.put("k", "v").await > earlier);
 }
+
+/// A restore brings back a value of several records whole, without a part of the version that it replaced.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_keeps_a_long_value() {
+    let (etcd, _) = EtcdCluster::start_one().await;
+    let (cli, backup, tree) = (etcd.cluster.cli(), etcd.cluster.path("backup"), etcd.tree().await);
+    let values = ["old", "new"].map(|text| text.repeat(800_000));
+    for value in &values {
+        tree.put("k", value).await.expect("a write");
+    }
+    cli.text(&format!("backup {backup}")).await;
+    cli.text(&format!("restore {backup} --space flotilla-trees --into-existing")).await;
+    assert!(tree.get("k").await.expect("a read").is_some_and(|entry| entry.value == values[1]));
+}

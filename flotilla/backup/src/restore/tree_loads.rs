@@ -108,6 +108,10 @@ impl TreeRestore {
         if let Some((lease, ttl_ms)) = root.parse_lease(record, &value) {
             return self.loader.add_lease(lease, ttl_ms).await;
         }
+        if root.tail_owner(record).is_some() {
+            self.loader.extend_last_value(&value);
+            return Ok(());
+        }
         let Some(version) = root.parse_version(record) else {
             return Ok(());
         };

@@ -220,3 +220,13 @@ async fn a_multi_read_is_atomic() {
     };
     tokio::join!(writing, reading);
 }
+
+/// A raised limit takes long data, also in a `multi`, and returns it whole.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_request_size_is_a_setting() {
+    let ((_node, mut client), long) =
+        (start(&["message_bytes_max=6000000"]).await, "abcde".repeat(1_000_000));
+    client.succeed(multi(vec![create("/a", "", PERSISTENT), set("/a", &long, 0)])).await;
+    let Response::Data(read, _) = client.succeed(get("/a", false)).await else { panic!("no data") };
+    assert!(read == data(long));
+}

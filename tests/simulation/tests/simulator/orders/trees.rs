@@ -152,11 +152,11 @@ async fn a_lease_outlasts_a_loss_of_quorum() {
     assert_replicas_agree(&cluster).await;
 }
 
-/// The longest key and value fit, also as a previous version on disk. Nothing longer does, nor a write past the tree.
+/// The longest key fits, with a value of one full record or of several, also as a previous version on disk. Nothing longer does, nor a write past the tree.
 #[tokio::test(start_paused = true)]
 async fn limits_hold() {
     let (cluster, client, tree) = start().await;
-    let (key, values) = ([0; 8_000], [1, 2].map(|byte| vec![byte; 3 << 19]));
+    let (key, values) = ([0; 8_000], [b"abcde".repeat(1 << 20), vec![2; 3 << 19]]);
     for value in &values {
         tree.put(key, value).await.unwrap();
     }
@@ -168,7 +168,7 @@ async fn limits_hold() {
     let records = client.space(SPACE);
     for (error, expected) in [
         (tree.put([0; 8_001], "").await.unwrap_err().into_call_error(), Code::KeyTooLarge),
-        (tree.put("k", vec![0; (3 << 19) + 1]).await.unwrap_err().into_call_error(), Code::ValueTooLarge),
+        (tree.put("k", vec![0; (16 << 20) + 1]).await.unwrap_err().into_call_error(), Code::ValueTooLarge),
         (records.put("{t}k", "").await.unwrap_err(), Code::Forbidden),
         (records.transaction().delete("{t}").commit().await.unwrap_err(), Code::Forbidden),
     ] {
