@@ -1,5 +1,6 @@
 //! The endpoint, served by a node in this process.
 
+mod logins;
 mod pipelines;
 mod requests;
 mod sessions;
