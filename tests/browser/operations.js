@@ -133,7 +133,8 @@ test("Nodes and Access, with tokens", BOUNDED, async (t) => {
     await row("app").filter({ hasText: "expiring" }).filter({ hasText: MARKUP }).waitFor();
     await audit(page, "access");
 
-    const rotated = await act(row("app"), "Rotate", { "Keep the old secret for": "0" });
+    const rotated = await act(row("app"), "Rotate", { "Keep the old secret for": "0", "Accept a ZooKeeper password": true, User: "ada", Password: "one" });
+    await row("app").filter({ hasText: "zookeeper:ada" }).waitFor();
     await eventually(async () => assert.deepEqual([await statusFor(created.result, "app1"), await statusFor(rotated.result, "app1")], [401, 404]));
 
     // The dialog opens on Cancel.

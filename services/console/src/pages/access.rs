@@ -33,6 +33,8 @@ struct TokenServiceChoices(OnceLock<Vec<&'static str>>);
 struct TokenList {
     tokens: Vec<ListedToken>,
     reach: BTreeMap<String, TokenReachJson>,
+    #[serde(default)]
+    logins: BTreeMap<String, Vec<String>>,
 }
 
 #[derive(Deserialize)]
@@ -146,7 +148,7 @@ async fn get_as_caller<T: DeserializeOwned>(host: &Host, token: &str, path: &str
 }
 
 fn render_tokens(
-    TokenList { mut tokens, reach }: TokenList,
+    TokenList { mut tokens, reach, logins }: TokenList,
     listing: Listing<'_>,
     caller: &Caller,
     services: &[&str],
@@ -155,7 +157,7 @@ fn render_tokens(
     let is_empty = tokens.is_empty();
     tokens.sort_indirect_by_key(|token| token.name.starts_with(NODE_PREFIX));
     let (tokens, pager) = listing.select(tokens, |token| &token.name);
-    let rows = html! { @for token in &tokens { @if let Some(reach) = reach.get(&token.name) { (render_token(token, reach, caller, services, now_ms)) } } };
+    let rows = html! { @for token in &tokens { @if let Some(reach) = reach.get(&token.name) { (render_token(token, reach, logins.get(&token.name).map(|it| it.join("; ")), caller, services, now_ms)) } } };
     let list = html! {
         @if is_empty {
             p.empty { "A token gives a person or a program a role, and can be limited to some keys and services. Create an admin token first." }
@@ -172,6 +174,7 @@ fn render_tokens(
 fn render_token(
     token: &ListedToken,
     reach: &TokenReachJson,
+    logins: Option<String>,
     caller: &Caller,
     services: &[&str],
     now_ms: u64,
@@ -202,6 +205,7 @@ fn render_token(
             td { (reach.role) }
             td {
                 @if reach.scopes.is_empty() { (Vec::from_iter(scopes).join("; ")) } @else { ul.scopes { @for scope in &reach.scopes { li { (scope) } } } }
+                @if let Some(logins) = logins { div.small { "logins " (logins) } }
                 @for warning in &reach.warnings { div.small.error { (warning) } }
             }
             td.nowrap { @if until_ms == u64::MAX { "never" } @else { (format_time(until_ms)) } }

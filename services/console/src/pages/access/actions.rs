@@ -81,7 +81,7 @@ pub(super) fn create_token(services: &[&str]) -> ActionForm {
         .command(["flotilla", "token", "create"])
         .field(name_field());
     let action = TokenRightsFormFields::new(&Grant::everything(Role::Read), &[]).add_to(action, services);
-    show_secret(action.field(lifetime_field()).field(s3_field()))
+    show_secret(add_zookeeper_logins(action.field(lifetime_field()).field(s3_field()), "/logins"))
 }
 
 pub(super) fn create_s3_key() -> ActionForm {
@@ -137,11 +137,34 @@ pub(super) fn rotate_and_revoke(name: &str, is_own: bool, rights: &TokenRightsFo
         .command(["flotilla", "token", "rotate", name])
         .field(overlap.duration_ms().in_query().flag("--keep"))
         .field(s3_field());
+    let drop_logins = FormField::checkbox("drop", "End its earlier ZooKeeper logins");
+    let rotate = add_zookeeper_logins(rotate, "")
+        .field(drop_logins.in_json("/drop_zookeeper").flag("--drop-zookeeper-logins"));
     let revoke = ActionForm::new("Revoke", "DELETE", path)
         .title(format!("Revoke the token {name}"))
         .destructive(format!("All nodes refuse it from now on, and close its connections.{own}"))
         .command(["flotilla", "token", "revoke", name]);
     html! { (show_secret(rotate)) (revoke) }
+}
+
+/// `parent` is the JSON pointer of the logins in the request. The command never shows the password.
+fn add_zookeeper_logins(action: ActionForm, parent: &str) -> ActionForm {
+    let place = |field: FormField, condition: &'static str, name: &str| {
+        field.only_with(condition).in_json(&format!("{parent}/{name}"))
+    };
+    let subjects =
+        FormField::textarea("subjects", "Certificate subjects").hint("One on each line, such as CN=app.");
+    let networks = FormField::text("networks", "Networks")
+        .hint("Comma-separated, such as 10.0.1.0/24. Clients there need no credentials.");
+    action
+        .field(
+            FormField::checkbox("login", "Accept a ZooKeeper password").flag("--zookeeper-login-from FILE"),
+        )
+        .field(place(FormField::text("user", "User"), "login", "zookeeper/id"))
+        .field(place(FormField::text("password", "Password"), "login", "zookeeper/secret"))
+        .field(FormField::checkbox("origins", "Accept ZooKeeper clients by certificate or network"))
+        .field(place(subjects, "origins", "zookeeper_subjects").lines().flag("--zookeeper-subject"))
+        .field(place(networks, "origins", "zookeeper_networks").list().flag("--zookeeper-network"))
 }
 
 fn own_token_note(is_own: bool) -> &'static str {
