@@ -3,6 +3,7 @@
 mod cluster;
 mod histories;
 mod large_lists;
+mod monitoring;
 mod procedures;
 mod requests;
 mod robustness;

@@ -2,6 +2,7 @@
 
 mod certificates;
 mod grpc;
+mod probes;
 mod requests;
 mod robustness;
 mod values;

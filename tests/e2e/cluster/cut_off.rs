@@ -9,8 +9,8 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
 /// The services whose ports close, and those whose ports stay open.
-const CLOSING: [&str; 7] = ["kafka", "redis", "s3", "pubsub", "chat", "etcd", "zookeeper"];
-const STAYING: [&str; 7] = ["consul", "syslog", "dns", "web", "balancer", "graphite", "statsd"];
+const CLOSING: [&str; 6] = ["kafka", "redis", "s3", "pubsub", "chat", "zookeeper"];
+const STAYING: [&str; 8] = ["etcd", "consul", "syslog", "dns", "web", "balancer", "graphite", "statsd"];
 
 const RELP_OPEN: &str = "1 open 30 relp_version=0\ncommands=syslog\n";
 const WEBSOCKET: &str = "upgrade: websocket\r\nconnection: upgrade\r\nsec-websocket-version: 13\r\nsec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n";
@@ -133,6 +133,7 @@ async fn check_new_requests(api: &str, addresses: &BTreeMap<&str, String>) {
         let is_refused = || async { TcpStream::connect(&addresses[service]).await.err() };
         eventually(&format!("{service} refuses connections"), is_refused).await;
     }
+    assert!(get_text(&addresses["etcd"], "/metrics").await.contains("\netcd_server_has_leader 0"));
     for service in STAYING {
         TcpStream::connect(&addresses[service]).await.expect(service);
     }

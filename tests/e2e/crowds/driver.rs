@@ -18,7 +18,11 @@ const CLIENTS: usize = 1_000;
 const LIMIT_BYTES: u64 = 512 << 20;
 
 /// Enough for the old and the new connections, and for a node's reserves.
-const DESCRIPTORS_MIN: u64 = 4_096;
+const DESCRIPTORS_MIN: u64 = 8_192;
+
+/// So many idle clients fit into the memory limit of the shipped manifests, with the default settings.
+const IDLE_CLIENTS: usize = 3_000;
+pub const SHIPPED_LIMIT_BYTES: u64 = 1 << 30;
 
 /// Ends a step that hangs. All clients share the CPUs with unoptimised nodes.
 const STEP_TIMEOUT: Duration = Duration::from_secs(300);
@@ -44,6 +48,7 @@ pub struct CrowdCluster {
     /// The target node's port for the service, or else that of its HTTP API.
     pub address: String,
     pub connector: Connector,
+    limit_bytes: u64,
     _certificates: TempDir,
     _lock: MutexGuard<'static, ()>,
 }
@@ -51,13 +56,17 @@ pub struct CrowdCluster {
 impl CrowdCluster {
     /// `service` names a service with a port of its own.
     pub async fn start(target: TargetNode, service: Option<&str>) -> Self {
+        Self::start_with_limit(target, service, LIMIT_BYTES).await
+    }
+
+    pub async fn start_with_limit(target: TargetNode, service: Option<&str>, limit_bytes: u64) -> Self {
         let lock = reserve_descriptors().await;
         let nodes = match target {
             TargetNode::Single | TargetNode::Secure => 1,
             TargetNode::Follower => 3,
         };
         let mut shape =
-            Shape { nodes, ..Shape::default() }.with(&[&format!("memory_bytes_max={LIMIT_BYTES}")]);
+            Shape { nodes, ..Shape::default() }.with(&[&format!("memory_bytes_max={limit_bytes}")]);
         let (is_secure, certificates) =
             (matches!(target, TargetNode::Secure), TempDir::new().expect("a directory"));
         if is_secure {
@@ -84,7 +93,16 @@ impl CrowdCluster {
         };
         let api_address = cluster.node(id).http().to_owned();
         let address = ports.map_or_else(|| api_address.clone(), |ports| ports.address(id as u16 - 1));
-        Self { cluster, api, api_address, address, connector, _certificates: certificates, _lock: lock }
+        Self {
+            cluster,
+            api,
+            api_address,
+            address,
+            connector,
+            limit_bytes,
+            _certificates: certificates,
+            _lock: lock,
+        }
     }
 
     /// Runs `read` on all connections at once. Panics if a node has ever exceeded its limit.
@@ -95,7 +113,7 @@ impl CrowdCluster {
         for node in self.cluster.nodes() {
             let peak = node.peak_memory_bytes();
             eprintln!("{step:.60}: n{} has a peak of {} MiB", node.id(), peak >> 20);
-            assert!(peak <= LIMIT_BYTES, "n{} took {} MiB", node.id(), peak >> 20);
+            assert!(peak <= self.limit_bytes, "n{} took {} MiB", node.id(), peak >> 20);
         }
     }
 }
@@ -105,6 +123,15 @@ pub async fn connect_all<C>(open: impl AsyncFn(usize) -> C) -> Vec<C> {
     run_step("connect", (0..CLIENTS).map(|client| open(client).boxed_local()).collect()).await
 }
 
+/// Opens the connections of [`IDLE_CLIENTS`], a crowd at a time.
+pub async fn connect_idle_clients<C>(open: impl AsyncFn(usize) -> C) -> Vec<C> {
+    let mut connections = Vec::new();
+    while connections.len() < IDLE_CLIENTS {
+        connections.extend(connect_all(&open).await);
+    }
+    connections
+}
+
 /// Opens all connections, drops them, and opens them again.
 pub async fn reconnect_all<C>(open: impl AsyncFn(usize) -> C) -> Vec<C> {
     drop(connect_all(&open).await);
@@ -112,11 +139,11 @@ pub async fn reconnect_all<C>(open: impl AsyncFn(usize) -> C) -> Vec<C> {
 }
 
 async fn run_step<T>(step: &str, clients: Vec<LocalBoxFuture<'_, T>>) -> Vec<T> {
-    let finished = Cell::new(0);
+    let (finished, count) = (Cell::new(0), clients.len());
     let clients = clients.into_iter().map(|client| client.inspect(|_| finished.set(finished.get() + 1)));
     // The clients share one task. With tokio's budget for a task, most of their polls would do nothing.
     let outputs = timeout(STEP_TIMEOUT, unconstrained(join_all(clients))).await;
-    outputs.unwrap_or_else(|_| panic!("{step}: only {} of {CLIENTS} clients finished", finished.get()))
+    outputs.unwrap_or_else(|_| panic!("{step}: only {} of {count} clients finished", finished.get()))
 }
 
 /// Raises the limit of descriptors, and waits until no other crowd uses them.

@@ -1,6 +1,6 @@
 //! Lists and watches over etcd's gRPC, and lists of its tree over HTTP.
 
-use super::driver::{CrowdCluster, TargetNode, reconnect_all};
+use super::driver::{CrowdCluster, SHIPPED_LIMIT_BYTES, TargetNode, connect_idle_clients, reconnect_all};
 use super::http_clients::get_all;
 use super::payload::{ITEM_BYTES, ITEMS, PayloadCounter, filler};
 use crate::support::{Api, send_unless_reset};
@@ -154,6 +154,26 @@ async fn all_watch_a_range_at_a_follower() {
 #[tokio::test(flavor = "multi_thread")]
 async fn all_watch_a_range_with_tls() {
     watch_at(TargetNode::Secure).await;
+}
+
+/// A node with 1 GiB serves 3,000 connections with TLS, and a watch on each.
+#[tokio::test(flavor = "multi_thread")]
+async fn all_of_3000_connections_watch() {
+    let nodes = CrowdCluster::start_with_limit(TargetNode::Secure, Some("etcd"), SHIPPED_LIMIT_BYTES).await;
+    let tree = open_tree(&nodes).await;
+    let watches = connect_idle_clients(async |_| {
+        let mut watch = GrpcCall::start(&nodes, connect(&nodes).await, WATCH, WATCH_FROM_NOW).await;
+        assert!(watch.read_piece().await, "the node confirms the watch");
+        watch
+    })
+    .await;
+    tree.put("k", "news").await.expect("the write succeeds");
+    let read = async |mut watch: GrpcCall| {
+        while !watch.last_piece.ends_with(b"news") {
+            assert!(watch.read_piece().await, "the watch continues");
+        }
+    };
+    nodes.serve("event", watches, read).await;
 }
 
 /// Every client of the HTTP API gets all keys of a tree's prefix.

@@ -1,14 +1,15 @@
 //! Listings and watches of ZooKeeper sessions that resume together.
 
-use super::driver::{CrowdCluster, TargetNode, connect_all};
+use super::driver::{CrowdCluster, SHIPPED_LIMIT_BYTES, TargetNode, connect_all, connect_idle_clients};
 use super::payload::{SMALL_ITEM_BYTES, SMALL_ITEMS, filler};
 use crate::support::zookeeper::{
-    SESSION_TIMEOUT_MS, ZooKeeperConnection, children, create, multi, new_session,
+    SESSION_TIMEOUT_MS, ZooKeeperConnection, auth, children, create, multi, new_session,
 };
 use std::time::Duration;
+use tokio::task::JoinHandle;
 use tokio::time::{Interval, interval};
 use zookeeper_wire::create_mode::PERSISTENT;
-use zookeeper_wire::{Reply, Request, Response};
+use zookeeper_wire::{Reply, Request, Response, ZooKeeperClient};
 
 const PING_INTERVAL: Duration = Duration::from_millis(SESSION_TIMEOUT_MS as u64 / 3);
 
@@ -71,6 +72,43 @@ async fn all_list_children() {
 #[tokio::test(flavor = "multi_thread")]
 async fn all_list_children_at_a_follower() {
     list_at(TargetNode::Follower).await;
+}
+
+/// A node with 1 GiB serves 3,000 sessions with TLS, and a watch in each.
+#[tokio::test(flavor = "multi_thread")]
+async fn all_of_3000_sessions_watch() {
+    let nodes =
+        CrowdCluster::start_with_limit(TargetNode::Secure, Some("zookeeper"), SHIPPED_LIMIT_BYTES).await;
+    let login = auth("token", nodes.connector.token.as_deref().expect("the node requires tokens"));
+    let write = async |path: &str| {
+        let mut writer = ZooKeeperConnection::open(&nodes.address).await;
+        writer.succeed(login.clone()).await;
+        writer.succeed(create(path, "", PERSISTENT)).await;
+    };
+    write("/q").await;
+    let watchers = connect_idle_clients(async |_| {
+        let (socket, session) = (nodes.connector.open(&nodes.address).await, new_session(SESSION_TIMEOUT_MS));
+        let mut client = ZooKeeperClient::connect(socket, &session).await.expect("a session");
+        for request in [login.clone(), children("/q", true)] {
+            client.call(&request).await.expect("the connection is open").result.expect("it succeeds");
+        }
+        // A task keeps the session alive while the others connect.
+        Some(common::task::spawn(async move {
+            let mut pings = interval(PING_INTERVAL);
+            while client.events.is_empty() {
+                tokio::select! {
+                    _ = pings.tick() => client.send(&Request::Ping {}),
+                    reply = client.receive_any() => drop(reply.expect("the connection is open")),
+                }
+            }
+        }))
+    })
+    .await;
+    write("/q/news").await;
+    let watchers = watchers.into_iter().flatten().collect();
+    nodes
+        .serve("event", watchers, async |watcher: JoinHandle<()>| watcher.await.expect("it gets the event"))
+        .await;
 }
 
 /// Every recursive watch gets all events of a large transaction, in order.

@@ -60,7 +60,7 @@ async fn responses_stay_within_the_memory_for_requests() {
     assert!(list(&response["events"]).iter().map(|event| &event["prev_kv"]).eq(list(kept)));
 }
 
-/// A node that is cut off closes its port and its streams, so that clients resume at another without listing again.
+/// A node that is cut off closes its streams, so that clients resume at another without listing again. It still answers probes.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_cut_off_sends_its_clients_away() {
     let etcd = EtcdCluster::start_three(1).await;
@@ -69,7 +69,19 @@ async fn a_node_that_is_cut_off_sends_its_clients_away() {
     etcd.cut_off(Some(alone));
     let written = revision(&etcd.node(leader).retry("kv/put", json!({"key": "k"})).await);
     assert_eq!(in_time(watch.next()).await, None);
-    assert!(Api::new(&etcd.node(alone).address).try_send("GET /health", "").await.is_none());
+    let port = Api::new(&etcd.node(alone).address);
+    assert!(port.try_send("POST /v3/kv/put", json!({"key": "YQ=="})).await.is_none());
+    for path in ["/health", "/readyz"] {
+        assert_eq!(
+            port.send(&format!("GET {path}"), "").await.expect(503).json()["reason"],
+            "RAFT NO LEADER"
+        );
+    }
+    for path in ["/livez", "/health?serializable=true", "/readyz?exclude=linearizable_read"] {
+        port.get(path).await.expect(200);
+    }
+    let status = etcd.node(alone).call("maintenance/status", json!({})).await;
+    assert!(status["leader"].is_null() && status["errors"] == json!(["etcdserver: no leader"]), "{status}");
     etcd.cut_off(None);
     assert_eq!(etcd.node(alone).watch(2).await.revisions_through(written).await, Vec::from_iter(2..=written));
 }

@@ -205,7 +205,18 @@ fn check_memory_and_disk(status: &NodeStatus, metrics: Option<&ScrapedMetrics>) 
     }
     match ResourceShortage::worst_in_status(status) {
         Some(ResourceShortage::RefusesData(reasons)) => {
-            let advice = "delete keys, or give the node more memory or disk: it resumes accepting writes automatically";
+            let mut advice = "delete keys, or give the node more memory or disk: it resumes accepting writes automatically".to_owned();
+            let spaces =
+                metrics.into_iter().flat_map(|metrics| metrics.samples_named("flotilla_space_bytes"));
+            let tree_bytes: f64 =
+                spaces.filter(|it| it.label("space") == client::tree::SPACE).map(|it| it.value).sum();
+            if tree_bytes > 0.0 {
+                advice += &format!(
+                    "; trees take {} with their history, which deleting does not free: compact it (`etcdctl compaction`), or \
+                     shorten it with `flotilla tree set NAME --retention 5m`",
+                    format_bytes(tree_bytes as u64)
+                );
+            }
             DoctorFinding::bad("room", format!("n{node} takes no new data: {}", reasons.join("; ")), advice)
         }
         Some(ResourceShortage::DiskLow(_)) => {
@@ -391,6 +402,9 @@ mod tests {
             (check_memory_and_disk(&low, None).level, check_memory_and_disk(&full, None).level),
             (FindingSeverity::Warning, FindingSeverity::Bad)
         );
+        let trees =
+            ScrapedMetrics::parse_prometheus_text("flotilla_space_bytes{space=\"flotilla-trees\"} 9\n");
+        assert!(check_memory_and_disk(&full, Some(&trees)).advice.is_some_and(|it| it.contains("compact")));
         let page = "process_open_fds 95\nprocess_max_fds 100\nflotilla_log_sync_seconds_bucket{le=\"0.5\"} 9\n\
                     flotilla_log_sync_seconds_bucket{le=\"+Inf\"} 9\n";
         let metrics = ScrapedMetrics::parse_prometheus_text(page);
