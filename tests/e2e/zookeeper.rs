@@ -4,6 +4,7 @@ mod cluster;
 mod differences;
 mod histories;
 mod low_memory;
+mod monitors;
 mod procedures;
 mod random_requests;
 mod sessions;

@@ -1,5 +1,6 @@
 //! The endpoint, served by a node in this process.
 
+mod four_letter_words;
 mod logins;
 mod pipelines;
 mod requests;

@@ -186,7 +186,7 @@ async fn monitors_get_their_figures() {
     assert!(stat.ends_with(&format!("Zxid: {zxid:#x}\nMode: leader\nNode count: 5\n")), "{stat}");
     assert!(stat.contains("recved=4,sent=4)") && stat.contains("Connections: 1\n"), "{stat}");
     assert!(["zk_watch_count\t1\n", "zk_znode_count\t5\n"].iter().all(|line| mntr.contains(line)), "{mntr}");
-    assert!(ask("wchs").await.contains("not in the whitelist"));
+    assert!(ask("gtmk").await.contains("not in the whitelist"));
     let metrics = node.service_metrics().await;
     assert!(
         metrics.contains("flotilla_zookeeper_watchers 1\n") && metrics.contains("\"getData\""),
