@@ -158,7 +158,7 @@ impl ZooKeeperEndpoint {
     pub(crate) async fn keep_time_cached(&self) {
         loop {
             tokio::time::sleep(TIME_REFRESH_INTERVAL).await;
-            if self.statistics.has_connections()
+            if self.statistics.connections.traffic().1 > 0
                 && let Err(error) = self.host.cluster_time().await
             {
                 tracing::debug!(%error, "the cluster time is unavailable");
