@@ -98,6 +98,7 @@ pub(crate) async fn alarm(call: &Call<'_>, request: AlarmRequest) -> Result<Alar
             group.space_alarms(call, blocks).await?
         }
         (ALARM_ACTIVATE | ALARM_DEACTIVATE, NO_SPACE_ALARM) => {
+            call.rights().await?.check_root()?;
             let (block, is_set) = (request.member_id, request.action == ALARM_ACTIVATE);
             let outcome = call.writer()?.execute(&TreeCommand::SetWriteBlock { block, is_set }).await?;
             Vec::from_iter((is_set || outcome.amount > 0).then_some(block))

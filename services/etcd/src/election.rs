@@ -9,6 +9,7 @@ use crate::messages::{
     LeaseGrantRequest, LockResponse, ProclaimRequest, UnlockRequest,
 };
 use crate::status::{GrpcCode, Status};
+use access::etcd::KeyRangeAccess::{Read, ReadWrite, Write};
 use bytes::Bytes;
 use client::tree::{
     ChangeDetail, Comparison, HistoryPosition, Instruction, KeyCounterField, KeyRange, RangeOptions,
@@ -44,6 +45,7 @@ pub(crate) async fn unlock(
     if key.is_empty() {
         return Err(Status::EMPTY_KEY);
     }
+    call.check_keys(Write, &key, &[]).await?;
     Ok(call.header_response(call.writer()?.delete(KeyRange::Key(&key)).await?.revision))
 }
 
@@ -51,12 +53,15 @@ pub(crate) async fn campaign(
     call: &Call<'_>,
     CampaignRequest { name, mut lease, value }: CampaignRequest,
 ) -> Result<CampaignResponse, Status> {
+    let prefix = [&name[..], b"/"].concat();
+    check_may_read(call, &prefix).await?;
     if lease == 0 {
         lease = lease::grant(call, LeaseGrantRequest { ttl: SESSION_TTL_S, id: 0 }).await?.id;
     }
-    let (tree, prefix) = (call.writer()?, [&name[..], b"/"].concat());
+    let tree = call.writer()?;
     let suffix = format!("{}{:x}", if lease < 0 { "-" } else { "" }, lease.unsigned_abs());
     let key = Bytes::from([&prefix, suffix.as_bytes()].concat());
+    check_may_put(call, &key, lease).await?;
     let is_new = Comparison::equals(&key, KeyCounterField::Created, 0);
     let put = Instruction::Put { key: &key, value: &value, lease: Some(lease) };
     let program = vec![Instruction::If { all: vec![is_new], else_skip: 0 }, put];
@@ -84,11 +89,13 @@ pub(crate) async fn campaign(
             });
         };
         next_change(call, &[KeyRange::Key(&ahead), KeyRange::Key(&key)], state.revision, &state).await?;
+        check_may_read(call, &prefix).await?;
     }
 }
 
 pub(crate) async fn proclaim(call: &Call<'_>, request: ProclaimRequest) -> Result<HeaderResponse, Status> {
     let LeaderKey { key, rev, lease, .. } = request.leader.ok_or(NO_LEADER_KEY)?;
+    check_may_put(call, &key, lease).await?;
     let put = Instruction::Put { key: &key, value: &request.value, lease: (lease != 0).then_some(lease) };
     let outcome =
         call.writer()?.execute_if(&key, (KeyCounterField::Created, rev.cast_unsigned()), put).await?;
@@ -97,6 +104,7 @@ pub(crate) async fn proclaim(call: &Call<'_>, request: ProclaimRequest) -> Resul
 
 pub(crate) async fn resign(call: &Call<'_>, request: ProclaimRequest) -> Result<HeaderResponse, Status> {
     let LeaderKey { key, rev, .. } = request.leader.ok_or(NO_LEADER_KEY)?;
+    call.check_keys(Write, &key, &[]).await?;
     let deletion = Instruction::Delete(KeyRange::Key(&key));
     Ok(call.header_response(
         call.writer()?
@@ -139,11 +147,23 @@ pub(crate) async fn observe(
     }
 }
 
+/// `prefix` ends in a slash, which `0` follows.
+async fn check_may_read(call: &Call<'_>, prefix: &[u8]) -> Result<(), Status> {
+    call.check_keys(Read, prefix, &[&prefix[..prefix.len() - 1], b"0"].concat()).await
+}
+
+async fn check_may_put(call: &Call<'_>, key: &[u8], lease: i64) -> Result<(), Status> {
+    let rights = call.rights().await?;
+    rights.check_keys(ReadWrite, key, &[])?;
+    lease::check_attached_keys(call, &rights, lease, Write).await
+}
+
 async fn read_leader(
     call: &Call<'_>,
     prefix: &[u8],
     revision: Option<u64>,
 ) -> Result<(Option<TreeEntry>, TreeState), Status> {
+    check_may_read(call, prefix).await?;
     let options = revision
         .map(HistoryPosition::end_of)
         .into_iter()

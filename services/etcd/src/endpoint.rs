@@ -1,14 +1,16 @@
 //! What the calls at one port of a node share.
 
+use crate::auth::policy_cache::PolicyCache;
 use crate::cut_off::DismissedClients;
 use crate::messages::{HeaderResponse, ResponseHeader};
 use crate::monitoring_state::MonitoringState;
 use crate::settings::{
-    CLIENT_AUTHORITY, PROGRESS_INTERVAL_MS, REQUEST_BYTES_MAX, RequestSizeLimit, TXN_OPS_MAX, TreePort,
-    WATCH_BYTES_MAX,
+    CLIENT_AUTHORITY, PROGRESS_INTERVAL_MS, PUBLIC_MEMBER_LIST, REQUEST_BYTES_MAX, RequestSizeLimit,
+    TXN_OPS_MAX, TreePort, WATCH_BYTES_MAX,
 };
 use crate::status::Status;
-use access::{Caller, MemoryAccount, MemoryClass, PermissionTarget};
+use access::etcd::{EtcdClient, EtcdRights, KeyRangeAccess};
+use access::{MemoryAccount, MemoryClass, PermissionTarget, TokenMode};
 use client::tree::{ChangeDetail, Tree, TreeState};
 use client::{Client, Consistency};
 use futures_util::TryFutureExt;
@@ -16,8 +18,8 @@ use service_host::{Host, Right};
 use service_recipes::stable_hash;
 use std::net::SocketAddr;
 use std::ops::Deref;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tls::ClientAuthority;
 use tree_watches::{WatchHub, WatchMetrics};
@@ -37,6 +39,8 @@ pub(crate) struct EtcdEndpoint {
     pub(crate) hub: WatchHub,
     pub(crate) watch_metrics: WatchMetrics,
     pub(crate) client_authority: Option<ClientAuthority>,
+    pub(crate) policy: Arc<PolicyCache>,
+    pub(crate) has_public_member_list: bool,
     pub(crate) progress_interval: Duration,
     pub(crate) request_limit: RequestSizeLimit,
     pub(crate) txn_ops_max: usize,
@@ -49,10 +53,10 @@ pub(crate) struct EtcdEndpoint {
     served_revision: AtomicU64,
 }
 
-/// The endpoint, for a caller who may at least read.
+/// The endpoint, for an admitted client.
 pub(crate) struct Call<'a> {
     pub(crate) endpoint: &'a EtcdEndpoint,
-    pub(crate) caller: &'a Caller,
+    pub(crate) client: &'a EtcdClient,
     /// The client's address.
     pub(crate) peer: SocketAddr,
     /// Whether its streams must end when the node loses touch with the tree's leader.
@@ -85,6 +89,8 @@ impl EtcdEndpoint {
             watch_metrics: metrics,
             tree,
             client_authority: host.client_authority(&CLIENT_AUTHORITY),
+            policy: PolicyCache::new(host, port.tree, REQUEST_TIMEOUT),
+            has_public_member_list: host.custom_setting(&PUBLIC_MEMBER_LIST),
             progress_interval: Duration::from_millis(host.custom_setting(&PROGRESS_INTERVAL_MS)),
             request_limit: host.custom_setting(&REQUEST_BYTES_MAX),
             txn_ops_max: host.custom_setting(&TXN_OPS_MAX),
@@ -95,6 +101,22 @@ impl EtcdEndpoint {
             cluster_id: OnceLock::new(),
             served_revision: AtomicU64::new(0),
         }
+    }
+
+    pub(crate) fn checks_tokens(&self) -> bool {
+        self.host.authenticator().mode() != TokenMode::Off
+    }
+
+    /// Rights that `may_be_stale` are known without a quorum.
+    pub(crate) async fn rights_of(
+        &self,
+        client: &EtcdClient,
+        may_be_stale: bool,
+    ) -> Result<EtcdRights, Status> {
+        if client.has_token() {
+            return Ok(EtcdRights::Unrestricted);
+        }
+        Ok(client.rights(&self.policy.get(may_be_stale).await?)?)
     }
 
     pub(crate) fn reader(&self, is_serializable: bool) -> &Tree {
@@ -144,9 +166,23 @@ impl EtcdEndpoint {
 }
 
 impl Call<'_> {
-    /// The tree, if the caller may change it.
+    /// The client's current rights. A call that has waited asks again.
+    pub(crate) async fn rights(&self) -> Result<EtcdRights, Status> {
+        self.rights_of(self.client, false).await
+    }
+
+    pub(crate) async fn check_keys(
+        &self,
+        access: KeyRangeAccess,
+        key: &[u8],
+        range_end: &[u8],
+    ) -> Result<(), Status> {
+        Ok(self.rights().await?.check_keys(access, key, range_end)?)
+    }
+
+    /// The tree, unless the client's token only reads. A user's rights need a check of their own.
     pub(crate) fn writer(&self) -> Result<&Tree, Status> {
-        self.caller.may(Right::Write, PermissionTarget::Service(self.host.name()))?;
+        self.client.admitted_caller().may(Right::Write, PermissionTarget::Service(self.host.name()))?;
         Ok(&self.tree)
     }
 }

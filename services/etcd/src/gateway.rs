@@ -1,6 +1,6 @@
 //! The same methods as JSON over HTTP/1.1, and the paths that probes ask.
 
-use crate::auth::ConnectionTrust;
+use crate::auth::admission::ConnectionTrust;
 use crate::cluster::{CLUSTER_VERSION, SERVER_VERSION};
 use crate::endpoint::{Call, EtcdEndpoint};
 use crate::exchange::{Requests, ResponsePiece, ResponseSink, Responses};
@@ -9,7 +9,8 @@ use crate::health::HealthCriteria;
 use crate::methods::{METHODS, Method, MethodKind, unknown_method};
 use crate::status::Status;
 use crate::{cut_off, metrics};
-use access::{BudgetHolder, Caller};
+use access::BudgetHolder;
+use access::etcd::EtcdClient;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::header::CONTENT_TYPE;
@@ -21,9 +22,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, Stream, StreamExt, TryStreamExt, stream};
 use http_routes::MetricsText;
 use serde_json::json;
-use service_host::{
-    HttpPeer, ListenerRoutes, LongPoll, RequestAuthorizer, ReservedBody, VerifiedCertificate,
-};
+use service_host::{HttpPeer, ListenerRoutes, LongPoll, RequestAuthorizer, ReservedBody};
 use std::future::ready;
 use std::io;
 use std::net::SocketAddr;
@@ -113,14 +112,14 @@ async fn serve_call(
     if endpoint.host.is_cut_off() && !method.is_diagnostic() {
         return Ok(cut_off::broken_response());
     }
-    let mut caller = Caller::Nobody;
+    let mut client = EtcdClient::default();
     if method.kind != MethodKind::Login {
-        let has_certificate = request.extensions().get::<VerifiedCertificate>().is_some();
-        let trust = ConnectionTrust { has_certificate, allows_anonymous: authorizer.allows_anonymous() };
-        caller = trust.identify(&endpoint, request.headers())?;
-        authorizer.authorize(&caller)?;
+        let (certificate, headers) = (request.extensions().get::<tls::ClientIdentity>(), request.headers());
+        let trust = ConnectionTrust::new(&endpoint, certificate, authorizer.allows_anonymous());
+        client = trust.admit(&endpoint, method.name(), headers).await?;
+        authorizer.authorize(client.admitted_caller())?;
     }
-    let mut responses = run_call(method, endpoint, peer, (caller, authorizer), request).boxed();
+    let mut responses = run_call(method, endpoint, peer, (client, authorizer), request).boxed();
     let body = match responses.next().await.transpose()? {
         Some(first) if method.kind == MethodKind::Stream || !first.is_last => {
             let (pieces, mut is_in_message) = (stream::once(ready(Ok(first))).chain(responses), false);
@@ -138,7 +137,7 @@ fn run_call(
     method: &'static Method,
     endpoint: Arc<EtcdEndpoint>,
     peer: SocketAddr,
-    (caller, authorizer): (Caller, RequestAuthorizer),
+    (client, authorizer): (EtcdClient, RequestAuthorizer),
     request: Request,
 ) -> impl Stream<Item = Result<ResponsePiece, Status>> {
     let (sender, mut receiver) = mpsc::channel(1);
@@ -149,7 +148,7 @@ fn run_call(
             .with_holder(&request.extensions().get::<BudgetHolder>().cloned().unwrap_or_default());
         let body = request.into_body().into_data_stream().map_err(|_| Status::CANCELLED).fuse().boxed();
         let (call, channel) = (
-            Call { endpoint: &endpoint, caller: &caller, peer, requires_leader },
+            Call { endpoint: &endpoint, client: &client, peer, requires_leader },
             ResponseChannel { sender, is_stream: method.kind == MethodKind::Stream },
         );
         let requests = Requests::new(
@@ -160,7 +159,8 @@ fn run_call(
         );
         let responses = Responses { sink: &channel, encoding: Encoding::Json, account: &account };
         let (began, mut count) = (Instant::now(), method.counters(&endpoint).start_call());
-        let result = method.serve(&call, (requests, responses), authorizer.revoked(caller.clone())).await;
+        let result =
+            method.serve(&call, (requests, responses), authorizer.revoked(client.caller.clone())).await;
         count.record(&result, method.latency(began));
         if let Err(status) = result {
             channel

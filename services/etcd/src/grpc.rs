@@ -1,13 +1,14 @@
 //! gRPC on one HTTP/2 connection. Its calls run in the connection's task, so replies that are ready together leave in one write.
 
-use crate::auth::ConnectionTrust;
+use crate::auth::admission::ConnectionTrust;
 use crate::authority::AuthorityMendingStream;
 use crate::endpoint::{Call, EtcdEndpoint};
 use crate::exchange::{Requests, ResponsePiece, ResponseSink, Responses};
 use crate::framing::Encoding;
 use crate::methods::{METHODS, Method, MethodKind, unknown_method};
 use crate::status::{GrpcCode, Status};
-use access::{BudgetHolder, Caller, MemoryAccount};
+use access::etcd::EtcdClient;
+use access::{BudgetHolder, MemoryAccount};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use bytes::Bytes;
@@ -130,12 +131,9 @@ pub(crate) fn poll_piece(
 impl GrpcConnection {
     fn new(endpoint: Arc<EtcdEndpoint>, socket: &Connection) -> Self {
         let (auth, holder) = (socket.pass(), socket.holder().clone());
-        let trust = ConnectionTrust {
-            has_certificate: socket.has_client_certificate(),
-            allows_anonymous: auth.is_good(),
-        };
+        let trust = ConnectionTrust::new(&endpoint, socket.client_identity().as_ref(), auth.is_good());
         Self {
-            is_authenticated: AtomicBool::new(!trust.needs_token(&endpoint)),
+            is_authenticated: AtomicBool::new(!trust.needs_token()),
             response_memory: endpoint.response_memory.with_holder(&holder),
             metrics: METHODS.iter().map(|_| OnceLock::new()).collect(),
             endpoint,
@@ -173,7 +171,7 @@ impl GrpcConnection {
     async fn serve_call(&self, request: Request<RecvStream>, response: SendResponse<Bytes>) {
         let (began, response) =
             (Instant::now(), GrpcResponse { stream: Mutex::new((response, None)), connection: self });
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
         if !head
             .headers
             .get(CONTENT_TYPE)
@@ -188,11 +186,12 @@ impl GrpcConnection {
         else {
             return response.finish(StatusCode::OK, Err(unknown_method(head.uri.path())));
         };
-        let (caller, requires_leader) =
-            (self.admit(method, &head.headers), head.headers.get("hasleader").is_some_and(|it| it == "true"));
+        let (requires_leader, headers) =
+            (head.headers.get("hasleader").is_some_and(|it| it == "true"), std::mem::take(&mut head.headers));
         drop(head);
         let serving = async {
-            let call = Call { endpoint: &self.endpoint, caller: &caller?, peer: self.peer, requires_leader };
+            let client = self.admit(method, headers).await?;
+            let call = Call { endpoint: &self.endpoint, client: &client, peer: self.peer, requires_leader };
             let requests = Requests::new(
                 pieces(body),
                 Encoding::Protobuf,
@@ -203,7 +202,7 @@ impl GrpcConnection {
                 Responses { sink: &response, encoding: Encoding::Protobuf, account: &self.response_memory };
             method
                 .serve(&call, (requests, responses), async {
-                    Box::pin(self.auth.wait_for_revocation(call.caller.clone())).await
+                    Box::pin(self.auth.wait_for_revocation(client.caller.clone())).await
                 })
                 .await
         };
@@ -220,14 +219,14 @@ impl GrpcConnection {
         response.finish(StatusCode::OK, result);
     }
 
-    fn admit(&self, method: &Method, headers: &HeaderMap) -> Result<Caller, Status> {
+    async fn admit(&self, method: &Method, headers: HeaderMap) -> Result<EtcdClient, Status> {
         if method.kind == MethodKind::Login {
-            return Ok(Caller::Nobody);
+            return Ok(EtcdClient::default());
         }
-        let caller = self.trust.identify(&self.endpoint, headers)?;
-        self.auth.authorize_request(&caller)?;
+        let client = self.trust.admit(&self.endpoint, method.name(), &headers).await?;
+        self.auth.authorize_request(client.admitted_caller())?;
         self.is_authenticated.store(true, Ordering::Relaxed);
-        Ok(caller)
+        Ok(client)
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod activity;
 mod source;
+mod users;
 
 use crate::messages::{
     Empty, KeyValue, LeaseLeasesResponse, LeaseResponse, LeaseTimeToLiveRequest, RangeRequest, RangeResponse,
@@ -10,6 +11,7 @@ use crate::messages::{
 use crate::settings::MAIN_PORT;
 use activity::SourceActivity;
 use bytes::Bytes;
+use client::Client;
 use client::tree::{Tree, TreeError, TreeLoader, TreeRefusal};
 use serde_json::json;
 use service_cli::arguments::parse_wait;
@@ -20,6 +22,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
+use users::copy_users;
 
 /// The lowest key, and the end of a range that has none.
 const NUL: Bytes = Bytes::from_static(&[0]);
@@ -51,7 +54,7 @@ enum EtcdAction {
     /// Copy a running etcd with its revisions and leases, and follow it until the switch
     ///
     /// The source is only read, and the tree serves no client until the command has succeeded. When it says that it follows, stop
-    /// the source's writers and press Enter. History, users and roles are not copied, and leases restart their TTLs.
+    /// the source's writers and press Enter. History and passwords are not copied, and leases restart their TTLs.
     #[command(after_long_help = "Example:\n  flotilla etcd import old.internal:2379 --switch-when-idle 30s")]
     Import(ImportArgs),
 }
@@ -63,7 +66,7 @@ struct ImportArgs {
     /// The tree to fill
     #[arg(long, value_name = "NAME", default_value = MAIN_PORT.tree)]
     tree: String,
-    /// Delete the keys that the tree has; its revision may go back
+    /// Delete the tree's keys, and its users that the source lacks; its revision may go back
     #[arg(long)]
     replace: bool,
     /// Switch once no client has written to the source for this long, while leases may expire; required without a terminal
@@ -111,7 +114,7 @@ pub(crate) async fn run(
     ));
     let import =
         Import { source, loader, revision: header.revision, watch: None, activity: SourceActivity::new() };
-    import.run(&tree, args.switch_when_idle).await.map_err(|failure| {
+    let users_without_password = import.run(&client, &tree, &args).await.map_err(|failure| {
         Failure::Failed(format!("{failure}; while `flotilla tree list` shows the tree as loading, it serves no client: import again, or delete it"))
     })?;
     let state = tree.state().await?;
@@ -121,26 +124,31 @@ pub(crate) async fn run(
     );
     Ok(flags.output.write_text_or_json(
         text,
-        json!({"keys": state.keys, "leases": state.leases, "revision": state.revision}),
+        json!({"keys": state.keys, "leases": state.leases, "revision": state.revision, "users_without_password": users_without_password}),
     )?)
 }
 
 impl Import {
-    async fn run(mut self, tree: &Tree, idle: Option<Duration>) -> Result<(), Failure> {
+    /// Returns the users without a password.
+    async fn run(mut self, client: &Client, tree: &Tree, args: &ImportArgs) -> Result<Vec<String>, Failure> {
+        let idle = args.switch_when_idle;
+        // So that the operator can set their passwords before the switch.
+        copy_users(&mut self.source, client, tree.name(), args.replace).await?;
         self.copy_keys().await?;
         print_note(&format!("copied revision {}; following the source's changes", self.revision));
         if idle.is_none() {
             self.follow_until_enter().await?;
         }
         self.activity = SourceActivity::new();
-        let expected = loop {
+        let (expected, users_without_password) = loop {
             self.follow_until_idle(idle.unwrap_or(IDLE_AFTER_ENTER)).await?;
             let began = Instant::now();
+            let names = copy_users(&mut self.source, client, tree.name(), true).await?;
             self.copy_leases().await?;
             // This deletes the keys of the leases that were not in the list any more. With no write since, all other keys have theirs.
             self.catch_up().await?;
             if self.activity.is_idle_since(began) {
-                break count_keys(&mut self.source, self.revision).await?.count.cast_unsigned();
+                break (count_keys(&mut self.source, self.revision).await?.count.cast_unsigned(), names);
             }
         };
         self.loader.flush().await?;
@@ -152,7 +160,7 @@ impl Import {
         }
         // An empty revision, so that a watcher who has seen all of the source can go on.
         self.loader.finish(self.revision.cast_unsigned() + 1, None).await?;
-        Ok(())
+        Ok(users_without_password)
     }
 
     async fn copy_keys(&mut self) -> Result<(), Failure> {

@@ -9,6 +9,7 @@
 //! Results are read whole if they are small and memory is free. Otherwise they are measured, and then sent page by page.
 
 mod key_list;
+mod permissions;
 mod program;
 mod range;
 mod results;
@@ -25,6 +26,7 @@ use crate::messages::{
 };
 use crate::pages::PageReader;
 use crate::status::Status;
+use access::etcd::KeyRangeAccess;
 use client::tree::{HistoryPosition, TreeCommand, TreeError, TreeOutcome, TreeRefusal};
 use key_list::KeyList;
 use program::ValueSnapshot;
@@ -48,6 +50,11 @@ pub(crate) async fn range(
     responses: &Responses<'_>,
 ) -> Result<(), Status> {
     range::check(&request)?;
+    call.rights_of(call.client, request.serializable).await?.check_keys(
+        KeyRangeAccess::Read,
+        &request.key,
+        &request.range_end,
+    )?;
     let reading = pin!(call.read(request.serializable, |tree| range::read(tree, &request, None)));
     match read_whole(responses, WHOLE_RANGE_BYTES_MAX, reading).await? {
         Some(((response, revision), memory)) => {
@@ -96,6 +103,7 @@ pub(crate) async fn txn(
             (ResultReader::after_write(&call.tree, outcome), Some(outcome.has_succeeded))
         } else {
             let is_serializable = is_serializable(&transaction);
+            permissions::check(call, &transaction, is_serializable).await?;
             let state = Box::pin(call.serving_state(is_serializable)).await?;
             (ResultReader::at_state(call.reader(is_serializable), state), None)
         };
@@ -105,6 +113,7 @@ pub(crate) async fn txn(
 
 /// `physical` asks to wait for the space to be free, as before a defragmentation. Here it is freed within a minute either way.
 pub(crate) async fn compact(call: &Call<'_>, request: CompactionRequest) -> Result<HeaderResponse, Status> {
+    call.check_keys(KeyRangeAccess::Write, &[0], &[0]).await?;
     let command = TreeCommand::Compact(if_positive(request.revision).unwrap_or(0));
     Ok(call.header_response(call.writer()?.execute(&command).await?.revision))
 }
@@ -195,6 +204,7 @@ async fn commit(
     {
         return Err(Status::TOO_LARGE);
     }
+    permissions::check(call, transaction, false).await?;
     let (tree, deadline) = (call.writer()?, Instant::now() + REQUEST_TIMEOUT);
     let mut has_copies = false;
     loop {

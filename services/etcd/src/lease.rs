@@ -11,11 +11,15 @@ use crate::messages::{
 use crate::pages::PageReader;
 use crate::status::Status;
 use crate::streamed_message::{ProtobufField, StreamedMessage};
+use access::etcd::{EtcdRights, KeyRangeAccess};
 use client::tree::{TreeCommand, TreeError, TreeRefusal};
+use client::{Consistency, Range};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use lists::{LeaseIdList, LeaseKeyList};
 use service_host::count_scans_times;
+use service_recipes::missing_space_as_empty;
+use trees::layout::TreeRoot;
 
 /// etcd's bounds at its default election timeout. A shorter TTL is raised.
 const TTL_S_MIN: i64 = 2;
@@ -40,6 +44,7 @@ pub(crate) async fn grant(call: &Call<'_>, request: LeaseGrantRequest) -> Result
 }
 
 pub(crate) async fn revoke(call: &Call<'_>, LeaseId { id }: LeaseId) -> Result<HeaderResponse, Status> {
+    check_attached_keys(call, &call.rights().await?, id, KeyRangeAccess::Write).await?;
     Ok(call.header_response(call.writer()?.execute(&TreeCommand::RevokeLease(id)).await?.revision))
 }
 
@@ -66,6 +71,10 @@ pub(crate) async fn time_to_live(
     LeaseTimeToLiveRequest { id, keys }: LeaseTimeToLiveRequest,
     responses: &Responses<'_>,
 ) -> Result<(), Status> {
+    let rights = call.rights().await?;
+    if keys {
+        check_attached_keys(call, &rights, id, KeyRangeAccess::Read).await?;
+    }
     let inspecting = async {
         let granted_ttl = to_seconds(call.tree.lease_ttl_ms(id).await?);
         let keys = if keys { call.tree.few_lease_keys(id).await? } else { Some(Vec::new()) };
@@ -81,6 +90,8 @@ pub(crate) async fn time_to_live(
     let (header, ttl) = (call.header(outcome.revision), to_seconds(outcome.amount));
     let head = LeaseResponse { header, id, ttl, granted_ttl, keys: Vec::new() };
     if let Some(keys) = keys {
+        // A key may have been attached since the first check.
+        keys.iter().try_for_each(|key| rights.check_keys(KeyRangeAccess::Read, key, &[]))?;
         return responses.send_reserved(LeaseResponse { keys, ..head }, memory).await;
     }
     drop(memory);
@@ -101,7 +112,27 @@ pub(crate) async fn list(call: &Call<'_>, _: Empty, responses: &Responses<'_>) -
     message.send(responses.sink, responses.account.empty()).await
 }
 
+/// Checks `access` to all keys of a lease. It skips the ranges that the user has, so the number of keys does not matter.
+pub(crate) async fn check_attached_keys(
+    call: &Call<'_>,
+    rights: &EtcdRights,
+    lease: i64,
+    access: KeyRangeAccess,
+) -> Result<(), Status> {
+    let prefix = TreeRoot::parse(call.tree.routing_key()).expect("it is the root").attachment_key(lease, &[]);
+    let (records, mut from) =
+        (call.host.client().space(trees::SPACE).with_consistency(Consistency::Follower), Vec::new());
+    while let Some(denied) = rights.first_denied_key(access, &from) {
+        let range = Range { start: [&prefix[..], denied].concat().into(), ..Range::prefix(&prefix) };
+        let Some(next) = missing_space_as_empty(records.scan(range).collect(1).await)?.pop() else { break };
+        from = next.key[prefix.len()..].to_vec();
+        rights.check_keys(access, &from, &[])?;
+    }
+    Ok(())
+}
+
 async fn renew(call: &Call<'_>, id: i64) -> Result<LeaseResponse, Status> {
+    call.rights().await?.check_known()?;
     match call.writer()?.execute(&TreeCommand::RenewLease(id)).await {
         Ok(outcome) => Ok(LeaseResponse {
             header: call.header(outcome.revision),

@@ -41,7 +41,7 @@ mod watch;
 use endpoint::EtcdEndpoint;
 use service_cli::{CliCommand, CommandHelpGroup};
 use service_host::{
-    ConnectHint, CustomSetting, Host, Listener, Parts, Right, Service, Settings, Task, with_state,
+    ConnectHint, CustomSetting, DataKind, Host, Listener, Parts, Right, Service, Settings, Task, with_state,
 };
 use settings::{EVENTS_PORT, MAIN_PORT};
 use std::sync::Arc;
@@ -72,6 +72,10 @@ impl Service for Etcd {
 
     fn custom_settings(&self) -> Vec<CustomSetting> {
         settings::ALL.into()
+    }
+
+    fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
+        vec![Box::new(auth::data_kind::EtcdUserData)]
     }
 
     fn commands(&self) -> Vec<CliCommand> {

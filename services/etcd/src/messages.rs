@@ -2,6 +2,7 @@
 //! here, which is the same on the wire.
 
 use crate::json::{EnumNames, ProtoJson, is_field_name};
+use access::etcd::{KeyRangeAccess, KeyRangePermission};
 use bytes::Bytes;
 use client::tree::{KeyCounters, KeyRange, TreeEntry};
 use serde_json::Value;
@@ -256,6 +257,63 @@ messages! {
     AuthStatusResponse {
         header: Option<ResponseHeader> = 1 (message);
         enabled: bool = 2 (bool);
+        auth_revision as "authRevision": u64 = 3 (uint64);
+    }
+    /// The request to get or delete a user, or to add a role.
+    NameRequest {
+        name: String = 1 (string);
+    }
+    RoleRequest {
+        role: String = 1 (string);
+    }
+    UserAddOptions {
+        no_password: bool = 1 (bool);
+    }
+    UserAddRequest {
+        name: String = 1 (string);
+        password: String = 2 (string);
+        options: Option<UserAddOptions> = 3 (message);
+        hashed_password as "hashedPassword": String = 4 (string);
+    }
+    ChangePasswordRequest {
+        name: String = 1 (string);
+        password: String = 2 (string);
+        hashed_password as "hashedPassword": String = 3 (string);
+    }
+    GrantRoleRequest {
+        user: String = 1 (string);
+        role: String = 2 (string);
+    }
+    RevokeRoleRequest {
+        name: String = 1 (string);
+        role: String = 2 (string);
+    }
+    PermissionMessage {
+        perm_type as "permType": i32 = 1 (int32) in ["READ", "WRITE", "READWRITE"];
+        key: Bytes = 2 (bytes = "bytes");
+        range_end: Bytes = 3 (bytes = "bytes");
+    }
+    GrantPermissionRequest {
+        name: String = 1 (string);
+        perm: Option<PermissionMessage> = 2 (message);
+    }
+    RevokePermissionRequest {
+        role: String = 1 (string);
+        key: Bytes = 2 (bytes = "bytes");
+        range_end: Bytes = 3 (bytes = "bytes");
+    }
+    UserListResponse {
+        header: Option<ResponseHeader> = 1 (message);
+        users: Vec<String> = 2 (string, repeated);
+    }
+    /// All roles, or those of a user.
+    RoleListResponse {
+        header: Option<ResponseHeader> = 1 (message);
+        roles: Vec<String> = 2 (string, repeated);
+    }
+    RoleGetResponse {
+        header: Option<ResponseHeader> = 1 (message);
+        perm: Vec<PermissionMessage> = 2 (message, repeated);
     }
     /// Without a value, the request for a lock.
     CampaignRequest {
@@ -303,6 +361,15 @@ pub(crate) fn key_range<'a>(key: &'a [u8], range_end: &'a [u8]) -> KeyRange<&'a 
     }
 }
 
+/// The `range_end` of a range that [`key_range`] has returned.
+pub(crate) fn range_end_of(range: KeyRange<&[u8]>) -> &[u8] {
+    match range {
+        KeyRange::Key(_) => &[],
+        KeyRange::Between(_, end) => end,
+        KeyRange::From(_) | KeyRange::Prefix(_) => &[0],
+    }
+}
+
 /// A revision or a limit of a request, for which 0 and less mean none.
 pub(crate) fn if_positive(number: i64) -> Option<u64> {
     (number > 0).then_some(number.cast_unsigned())
@@ -312,6 +379,22 @@ impl RangeRequest {
     /// The revision that must be readable if this is part of a transaction. There, a negative one counts as compacted.
     pub(crate) fn required_revision(&self) -> Option<u64> {
         (self.revision != 0).then(|| self.revision.max(0).cast_unsigned())
+    }
+}
+
+impl PermissionMessage {
+    /// `None` if its type is unknown.
+    pub(crate) fn to_permission(&self) -> Option<KeyRangePermission> {
+        let access = *[KeyRangeAccess::Read, KeyRangeAccess::Write, KeyRangeAccess::ReadWrite]
+            .get(self.perm_type as usize)?;
+        Some(KeyRangePermission { access, key: self.key.to_vec(), range_end: self.range_end.to_vec() })
+    }
+}
+
+impl From<&KeyRangePermission> for PermissionMessage {
+    fn from(permission: &KeyRangePermission) -> Self {
+        let KeyRangePermission { access, key, range_end } = permission.clone();
+        Self { perm_type: access as i32, key: key.into(), range_end: range_end.into() }
     }
 }
 

@@ -1,12 +1,13 @@
 //! The API's methods, with their paths in gRPC and at the gateway.
 
+use crate::auth::users;
 use crate::endpoint::{Call, EtcdEndpoint};
 use crate::exchange::{Requests, Responses};
 use crate::framing::{Encoding, check_transaction_parts};
 use crate::messages::Message;
 use crate::monitoring_state::MethodCallCounters;
 use crate::status::{GrpcCode, Status};
-use crate::{auth, cluster, election, health, kv, lease, watch};
+use crate::{cluster, election, health, kv, lease, watch};
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
@@ -95,8 +96,23 @@ pub(crate) static METHODS: &[Method] = &[
     method!(Unary, "/etcdserverpb.Maintenance/Defragment", ["maintenance/defragment"], cluster::defragment),
     method!(Blocking, "/etcdserverpb.Maintenance/Hash", ["maintenance/hash"], cluster::hash),
     method!(Blocking, "/etcdserverpb.Maintenance/HashKV", ["maintenance/hashkv"], cluster::hash),
-    method!(Login, "/etcdserverpb.Auth/Authenticate", ["auth/authenticate"], auth::authenticate),
-    method!(Unary, "/etcdserverpb.Auth/AuthStatus", ["auth/status"], auth::status),
+    method!(Login, "/etcdserverpb.Auth/Authenticate", ["auth/authenticate"], users::authenticate),
+    method!(Unary, "/etcdserverpb.Auth/AuthStatus", ["auth/status"], users::status),
+    method!(Unary, "/etcdserverpb.Auth/AuthEnable", ["auth/enable"], users::enable),
+    method!(Unary, "/etcdserverpb.Auth/AuthDisable", ["auth/disable"], users::disable),
+    method!(Unary, "/etcdserverpb.Auth/UserAdd", ["auth/user/add"], users::add_user),
+    method!(Unary, "/etcdserverpb.Auth/UserGet", ["auth/user/get"], users::get_user),
+    method!(Unary, "/etcdserverpb.Auth/UserList", ["auth/user/list"], users::list_users),
+    method!(Unary, "/etcdserverpb.Auth/UserDelete", ["auth/user/delete"], users::delete_user),
+    method!(Unary, "/etcdserverpb.Auth/UserChangePassword", ["auth/user/changepw"], users::change_password),
+    method!(Unary, "/etcdserverpb.Auth/UserGrantRole", ["auth/user/grant"], users::grant_role),
+    method!(Unary, "/etcdserverpb.Auth/UserRevokeRole", ["auth/user/revoke"], users::revoke_role),
+    method!(Unary, "/etcdserverpb.Auth/RoleAdd", ["auth/role/add"], users::add_role),
+    method!(Unary, "/etcdserverpb.Auth/RoleGet", ["auth/role/get"], users::get_role),
+    method!(Unary, "/etcdserverpb.Auth/RoleList", ["auth/role/list"], users::list_roles),
+    method!(Unary, "/etcdserverpb.Auth/RoleDelete", ["auth/role/delete"], users::delete_role),
+    method!(Unary, "/etcdserverpb.Auth/RoleGrantPermission", ["auth/role/grant"], users::grant_permission),
+    method!(Unary, "/etcdserverpb.Auth/RoleRevokePermission", ["auth/role/revoke"], users::revoke_permission),
     method!(Blocking, "/v3lockpb.Lock/Lock", ["lock/lock"], election::lock),
     method!(Unary, "/v3lockpb.Lock/Unlock", ["lock/unlock"], election::unlock),
     method!(Blocking, "/v3electionpb.Election/Campaign", ["election/campaign"], election::campaign),
@@ -114,13 +130,8 @@ pub(crate) static METHODS: &[Method] = &[
 ];
 
 /// Parts of the lowercase paths of etcd's other methods, and the commands that replace them.
-const REPLACEMENTS: [(&str, &str); 5] = [
-    ("snapshot", "backup"),
-    ("member", "node"),
-    ("leader", "group"),
-    ("downgrade", "upgrade"),
-    ("auth/", "token"),
-];
+const REPLACEMENTS: [(&str, &str); 4] =
+    [("snapshot", "backup"), ("member", "node"), ("leader", "group"), ("downgrade", "upgrade")];
 
 impl Method {
     pub(crate) fn name(&self) -> &'static str {

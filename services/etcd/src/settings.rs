@@ -14,8 +14,15 @@ pub(crate) struct TreePort {
 pub(crate) const MAIN_PORT: TreePort = TreePort { listener: "clients", tree: "etcd" };
 pub(crate) const EVENTS_PORT: TreePort = TreePort { listener: "events", tree: "etcd-events" };
 
-pub(crate) const ALL: [CustomSetting; 6] =
-    [ADVERTISE, CLIENT_AUTHORITY, PROGRESS_INTERVAL_MS, REQUEST_BYTES_MAX, TXN_OPS_MAX, WATCH_BYTES_MAX];
+pub(crate) const ALL: [CustomSetting; 7] = [
+    ADVERTISE,
+    CLIENT_AUTHORITY,
+    PROGRESS_INTERVAL_MS,
+    PUBLIC_MEMBER_LIST,
+    REQUEST_BYTES_MAX,
+    TXN_OPS_MAX,
+    WATCH_BYTES_MAX,
+];
 
 pub(crate) const ADVERTISE: CustomSetting = CustomSetting::new::<AdvertisedAddress>(
     "advertise",
@@ -24,7 +31,7 @@ pub(crate) const ADVERTISE: CustomSetting = CustomSetting::new::<AdvertisedAddre
 );
 
 pub(crate) const CLIENT_AUTHORITY: CustomSetting = CustomSetting::client_authority(
-    "PEM file of the CAs that sign clients' certificates. Such a certificate gives access to all of etcd's keys, and other clients then need a token. Never use `tls.authority` here: its certificates are those of nodes.",
+    "PEM file of the CAs that sign clients' certificates. Such a certificate gives access to all of etcd's keys, or after `etcdctl auth enable` to those of the user that it names. Other clients then need a token or a password. Never use `tls.authority` here: its certificates are those of nodes.",
 );
 
 pub(crate) const PROGRESS_INTERVAL_MS: CustomSetting = CustomSetting::new::<NonZeroU32>(
@@ -37,6 +44,12 @@ pub(crate) const REQUEST_BYTES_MAX: CustomSetting = CustomSetting::new::<Request
     "request_bytes_max",
     "1572864",
     "Largest write, in bytes, as etcd's --max-request-bytes; up to 10485760. Larger values that are stored stay readable.",
+);
+
+pub(crate) const PUBLIC_MEMBER_LIST: CustomSetting = CustomSetting::new::<bool>(
+    "public_member_list",
+    "false",
+    "Whether clients without credentials may list the nodes' addresses, as `etcdctl endpoint --cluster` does even with `--user`.",
 );
 
 pub(crate) const TXN_OPS_MAX: CustomSetting = CustomSetting::new::<NonZeroU16>(

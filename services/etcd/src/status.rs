@@ -1,5 +1,6 @@
 //! gRPC statuses. Clients compare the text as well as the code, so both are those of etcd's package `rpctypes`.
 
+use access::etcd::EtcdAuthError;
 use axum::http::StatusCode;
 use client::tree::{TreeError, TreeRefusal};
 use proto::{Code, ErrorClass, FailureOutcome, IntoError};
@@ -98,6 +99,28 @@ impl Status {
             GrpcCode::Unimplemented => StatusCode::NOT_IMPLEMENTED,
             GrpcCode::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
             GrpcCode::Unauthenticated => StatusCode::UNAUTHORIZED,
+        }
+    }
+}
+
+impl From<EtcdAuthError> for Status {
+    fn from(error: EtcdAuthError) -> Self {
+        let unmet = |message| Self::fixed(GrpcCode::FailedPrecondition, message);
+        let invalid = |message| Self::fixed(GrpcCode::InvalidArgument, message);
+        match error {
+            EtcdAuthError::UserEmpty => Self::USER_EMPTY,
+            EtcdAuthError::InvalidToken => Self::INVALID_TOKEN,
+            EtcdAuthError::PermissionDenied => Self::PERMISSION_DENIED,
+            EtcdAuthError::RoleEmpty => invalid("etcdserver: role name is empty"),
+            EtcdAuthError::InvalidManagement => invalid("etcdserver: invalid auth management"),
+            EtcdAuthError::UserExists => unmet("etcdserver: user name already exists"),
+            EtcdAuthError::UserNotFound => unmet("etcdserver: user name not found"),
+            EtcdAuthError::RoleExists => unmet("etcdserver: role name already exists"),
+            EtcdAuthError::RoleNotFound => unmet("etcdserver: role name not found"),
+            EtcdAuthError::RoleNotGranted => unmet("etcdserver: role is not granted to the user"),
+            EtcdAuthError::PermissionNotGranted => unmet("etcdserver: permission is not granted to the role"),
+            EtcdAuthError::RootUserMissing => unmet("etcdserver: root user does not exist"),
+            EtcdAuthError::RootRoleMissing => unmet("etcdserver: root user does not have root role"),
         }
     }
 }

@@ -5,6 +5,7 @@ mod grpc;
 mod probes;
 mod requests;
 mod robustness;
+mod users;
 mod values;
 
 use embedded_node::etcd::Gateway;

@@ -4,10 +4,13 @@ mod events;
 
 use crate::endpoint::Call;
 use crate::exchange::{Requests, Responses};
-use crate::messages::{Event, WatchCreateRequest, WatchRequest, WatchResponse, if_positive, key_range};
+use crate::messages::{
+    Event, WatchCreateRequest, WatchRequest, WatchResponse, if_positive, key_range, range_end_of,
+};
 use crate::status::{GrpcCode, Status};
 use crate::streamed_message::{LIST_CHANGED, RowSource};
 use access::Reservation;
+use access::etcd::KeyRangeAccess;
 use client::tree::{KeyRange, TreeChange, TreeState};
 use events::{EventFormat, EventList, send_events};
 use futures_util::FutureExt;
@@ -78,6 +81,11 @@ pub(crate) async fn serve(
     result
 }
 
+/// Clients compare it with the way in which Go prints the status.
+fn to_cancel_reason(status: &Status) -> String {
+    format!("rpc error: code = {:?} desc = {}", status.code, status.message)
+}
+
 impl WatchStream<'_> {
     /// Watchers outlive the client's side of the stream, which a gateway's client closes at once.
     async fn run(&mut self, requests: &mut Requests) -> Result<(), Status> {
@@ -137,12 +145,18 @@ impl WatchStream<'_> {
     async fn create(&mut self, request: &WatchCreateRequest, state: &TreeState) -> Result<(), Status> {
         let range = key_range(if request.key.is_empty() { &[0] } else { &request.key }, &request.range_end);
         let created = WatchResponse { created: true, ..self.response(NO_WATCH_ID, state.revision) };
-        let watch_id = match self.register(request, range) {
+        let registered =
+            match self.call.check_keys(KeyRangeAccess::Read, range.start(), &request.range_end).await {
+                Ok(()) => self.register(request, range).map_err(String::from),
+                Err(status) if status.code == GrpcCode::Unavailable => return Err(status),
+                Err(status) => Err(to_cancel_reason(&status)),
+            };
+        let watch_id = match registered {
             Ok(watch_id) => watch_id,
             Err(reason) => {
                 return self
                     .responses
-                    .send(WatchResponse { canceled: true, cancel_reason: reason.into(), ..created })
+                    .send(WatchResponse { canceled: true, cancel_reason: reason, ..created })
                     .await;
             }
         };
@@ -220,12 +234,26 @@ impl WatchStream<'_> {
 
     /// `compacted` is 0 if the client asked for it.
     async fn cancel(&mut self, id: i64, compacted: u64) -> Result<(), Status> {
+        self.cancel_with_reason(id, compacted, String::new()).await
+    }
+
+    async fn cancel_with_reason(
+        &mut self,
+        id: i64,
+        compacted: u64,
+        cancel_reason: String,
+    ) -> Result<(), Status> {
         let Some(options) = self.watchers.remove(&id) else { return Ok(()) };
         self.subscription.remove(id);
         self.watcher_memory.release(options.memory_bytes);
         let response = self.response(id, if compacted == 0 { self.subscription.revision() } else { 0 });
         self.responses
-            .send(WatchResponse { canceled: true, compact_revision: compacted.cast_signed(), ..response })
+            .send(WatchResponse {
+                canceled: true,
+                compact_revision: compacted.cast_signed(),
+                cancel_reason,
+                ..response
+            })
             .await
     }
 
@@ -234,6 +262,15 @@ impl WatchStream<'_> {
         while let Some((id, delivery)) =
             self.subscription.next_bounded_delivery(self.responses.account).await?
         {
+            // The rights are at least as new as the events.
+            let rights = self.call.rights().await?;
+            let may_read = |range: KeyRange<&[u8]>| {
+                rights.check_keys(KeyRangeAccess::Read, range.start(), range_end_of(range)).is_ok()
+            };
+            if !rights.is_unlimited() && !self.subscription.range_of(id).is_none_or(may_read) {
+                self.cancel_with_reason(id, 0, to_cancel_reason(&Status::PERMISSION_DENIED)).await?;
+                continue;
+            }
             match delivery {
                 BoundedDelivery::Whole(Delivery::Changes { changes, through }, memory) => {
                     self.send_changes(id, changes, through, memory).await?

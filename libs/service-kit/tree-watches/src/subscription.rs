@@ -115,6 +115,12 @@ impl<'a> Subscription<'a> {
         }
     }
 
+    /// The keys that a watcher follows.
+    #[doc(hidden)]
+    pub fn range_of(&self, id: i64) -> Option<KeyRange<&[u8]>> {
+        self.watchers.get(&id).map(|watcher| watcher.range.borrowed())
+    }
+
     /// Waits until a round may have something. Cancel-safe.
     pub async fn wait(&self) {
         self.wakeup.notified().await;

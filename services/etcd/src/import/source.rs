@@ -123,6 +123,10 @@ impl ImportSource {
         }
     }
 
+    pub(super) fn login(&self) -> Option<&AuthenticateRequest> {
+        self.login.as_ref()
+    }
+
     /// The next call connects and authenticates again.
     pub(super) fn disconnect(&mut self) {
         (self.connection, self.disconnected_at) = (None, Some(Instant::now()));

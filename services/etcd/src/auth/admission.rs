@@ -1,0 +1,88 @@
+//! Reads a call's credentials, and refuses what it can before the request is read. Handlers check the keys.
+
+use crate::endpoint::EtcdEndpoint;
+use crate::status::Status;
+use access::Caller;
+use access::etcd::{EtcdClient, EtcdUserClaim};
+use axum::http::HeaderMap;
+use service_host::{Refusal, RefusalKind};
+use tls::ClientIdentity;
+
+const NO_CERTIFICATE: Refusal<'_> = Refusal {
+    kind: RefusalKind::Certificate,
+    source: "etcd",
+    reason: "a client presents neither a certificate nor a token",
+    remedy: "give it a certificate from a CA in services.etcd.client_authority",
+};
+
+/// Who a connection's client is in a call without a token.
+pub(crate) struct ConnectionTrust(EtcdClient);
+
+impl ConnectionTrust {
+    /// `allows_anonymous` says whether the listener admits clients without a token.
+    pub(crate) fn new(
+        endpoint: &EtcdEndpoint,
+        certificate: Option<&ClientIdentity>,
+        allows_anonymous: bool,
+    ) -> Self {
+        let is_admitted = certificate.is_some() || (allows_anonymous && endpoint.client_authority.is_none());
+        let name = certificate.and_then(|it| it.common_name.as_deref());
+        Self(EtcdClient {
+            caller: if is_admitted { Caller::Anybody } else { Caller::Nobody },
+            claim: name.map_or(EtcdUserClaim::Anonymous, |name| EtcdUserClaim::Certificate(name.into())),
+        })
+    }
+
+    pub(crate) fn needs_token(&self) -> bool {
+        self.0.caller == Caller::Nobody
+    }
+
+    /// The client of a call to the method of this name.
+    pub(crate) async fn admit(
+        &self,
+        endpoint: &EtcdEndpoint,
+        method: &str,
+        headers: &HeaderMap,
+    ) -> Result<EtcdClient, Status> {
+        let client = self.identify(endpoint, headers)?;
+        match (method, &client.caller, &client.claim) {
+            ("MemberList", ..) if endpoint.has_public_member_list => {}
+            (_, Caller::Nobody, EtcdUserClaim::Anonymous) => {
+                if endpoint.client_authority.is_some() {
+                    endpoint.host.refusals().record(NO_CERTIFICATE, &"it gets `user name is empty`");
+                }
+                return Err(Status::USER_EMPTY);
+            }
+            // These need no user, or their handlers check it. They may have to work without a quorum.
+            ("Range" | "Put" | "DeleteRange" | "Txn" | "Watch" | "Status" | "MemberList", caller, _) => {
+                if *caller == Caller::Nobody {
+                    endpoint.rights_of(&client, true).await?;
+                }
+            }
+            ("Defragment" | "Hash" | "HashKV", ..) => {
+                endpoint.rights_of(&client, false).await?.check_root()?
+            }
+            _ if ["Auth", "User", "Role"].iter().any(|prefix| method.starts_with(prefix)) => {
+                endpoint.rights_of(&client, false).await?;
+            }
+            _ => endpoint.rights_of(&client, false).await?.check_known()?,
+        }
+        Ok(client)
+    }
+
+    /// A token counts before a certificate, as in etcd.
+    fn identify(&self, endpoint: &EtcdEndpoint, headers: &HeaderMap) -> Result<EtcdClient, Status> {
+        let mut client = self.0.clone();
+        if let Some(token) = headers.get("token").or_else(|| headers.get("authorization")) {
+            let token = token.to_str().unwrap_or_default();
+            let token = token.strip_prefix("Bearer ").unwrap_or(token);
+            match EtcdUserClaim::from_token(token) {
+                Some(claim) => client.claim = claim,
+                None if endpoint.checks_tokens() => client.caller = endpoint.host.identify(token)?,
+                None if self.needs_token() => {}
+                None => client.claim = EtcdUserClaim::MalformedToken,
+            }
+        }
+        Ok(client)
+    }
+}

@@ -1,0 +1,129 @@
+//! Users and roles as a kind of data.
+
+use super::record::{ENFORCEMENT_DELAY, UserRecord};
+use crate::settings::{EVENTS_PORT, MAIN_PORT};
+use access::{ETCD_USERS_SPACE, TokenMode};
+use client::{Client, Consistency};
+use futures_util::TryFutureExt;
+use futures_util::future::BoxFuture;
+use proto::{Code, Error, FormatLevel, IntoError};
+use service_host::{
+    CentralKey, DataFinding, DataKind, DataSpace, Host, RestorePlan, RestorePreview, RestoreTarget,
+};
+
+pub(crate) struct EtcdUserData;
+
+/// Writes the users before the trees are loaded, so that no key is ever served without them.
+#[derive(Default)]
+struct UserRestorePlan {
+    records: Vec<(Vec<u8>, Vec<u8>)>,
+    omits_users: bool,
+    restores_trees: bool,
+}
+
+impl DataKind for EtcdUserData {
+    fn name(&self) -> &'static str {
+        "etcd-users"
+    }
+
+    fn spaces(&self) -> Vec<DataSpace> {
+        vec![
+            DataSpace::new(ETCD_USERS_SPACE)
+                .required("it holds etcd's users and roles: use `etcdctl auth disable`"),
+        ]
+    }
+
+    fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
+        Some(Box::<UserRestorePlan>::default())
+    }
+
+    fn central_keys(&self) -> Vec<CentralKey> {
+        let to_key = |tree: &str| {
+            let description =
+                format!("the users of the tree {tree}, without which its authentication is disabled");
+            CentralKey::new(ETCD_USERS_SPACE, format!("{{{tree}}}"), description)
+        };
+        vec![to_key(MAIN_PORT.tree), to_key(EVENTS_PORT.tree)]
+    }
+
+    fn describe_lost_value(&self, space: &str, key: &[u8]) -> Option<String> {
+        (space == ETCD_USERS_SPACE).then(|| {
+            format!(
+                "the users of the tree {}, without which its authentication is disabled",
+                key.escape_ascii()
+            )
+        })
+    }
+
+    fn findings<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, Result<Vec<DataFinding>, Error>> {
+        Box::pin(find_open_http_port(host).map_err(IntoError::into_error))
+    }
+}
+
+impl RestorePlan for UserRestorePlan {
+    fn covers(&self, space: &str) -> bool {
+        space == ETCD_USERS_SPACE
+    }
+
+    fn merges_all_keys(&self) -> bool {
+        true
+    }
+
+    fn collect(&mut self, space: &str, is_restored: bool, key: &[u8], value: &[u8]) {
+        match space {
+            ETCD_USERS_SPACE if is_restored => self.records.push((key.to_vec(), value.to_vec())),
+            ETCD_USERS_SPACE => self.omits_users = true,
+            trees::SPACE => self.restores_trees |= is_restored,
+            _ => {}
+        }
+    }
+
+    fn format_level(&self) -> FormatLevel {
+        if self.records.is_empty() { FormatLevel::FIRST } else { FormatLevel::ETCD_USERS }
+    }
+
+    fn prepare<'a>(&'a mut self, _: &'a Client) -> BoxFuture<'a, Result<RestorePreview, Error>> {
+        let mut preview = RestorePreview::default();
+        if self.omits_users && self.restores_trees {
+            preview.warnings.push(format!(
+                "etcd's users and roles are not restored: they are in the space {ETCD_USERS_SPACE}"
+            ));
+        }
+        Box::pin(std::future::ready(Ok(preview)))
+    }
+
+    fn merge<'a>(&'a self, target: &'a RestoreTarget) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            for (key, value) in &self.records {
+                let put = target.fenced(target.client.space(ETCD_USERS_SPACE).transaction().put(key, value));
+                if !put.commit().await.map_err(IntoError::into_error)?.held {
+                    return Err(Error::new(
+                        Code::BadRequest,
+                        "the restore was abandoned, or another run has taken over",
+                    ));
+                }
+                tokio::time::sleep(ENFORCEMENT_DELAY).await;
+            }
+            Ok(())
+        })
+    }
+}
+
+/// Closing `/v1/trees` alone would protect nothing: the same caller can scan the trees' space, or take a backup.
+async fn find_open_http_port(host: &Host) -> Result<Vec<DataFinding>, client::Error> {
+    if host.authenticator().mode() == TokenMode::Required {
+        return Ok(Vec::new());
+    }
+    let mut needs_credentials =
+        host.custom_setting_text("client_authority").is_some_and(|path| !path.is_empty());
+    for port in [MAIN_PORT, EVENTS_PORT] {
+        let record = UserRecord::new(host.client(), port.tree, Consistency::Stale { lag_ms_max: None });
+        needs_credentials |= record.decode(record.read_if_space_is_known().await?.as_ref())?.is_enabled;
+    }
+    Ok(Vec::from_iter(needs_credentials.then(|| {
+        DataFinding::warning(
+            "etcd's port asks for credentials, but the HTTP port reads and changes its keys and users without any, as at /v1/trees",
+            "set access.tokens to required; etcd's users and certificates keep working",
+        )
+    })))
+}

@@ -1,0 +1,147 @@
+//! A node's copy of the users and roles, held under a read lease.
+//!
+//! A change is answered only after the leases on the old record have run out. So no call that follows it is judged by that
+//! record, although calls do not read it and the writer needs no answer from any node. Calls renew the lease before it ends.
+
+use super::record::{READ_LEASE, UserRecord};
+use crate::status::Status;
+use access::etcd::EtcdAccessPolicy;
+use bytes::Bytes;
+use client::{Consistency, Value};
+use parking_lot::Mutex;
+use proto::FormatLevel;
+use service_host::Host;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+/// When a renewal has taken this long, serializable reads go by the nearest replica.
+const STALE_AFTER: Duration = Duration::from_millis(500);
+
+/// How often a node that has just started asks whether it knows the format level.
+const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+type PolicyResult = Result<Arc<EtcdAccessPolicy>, Status>;
+
+pub(crate) struct PolicyCache {
+    host: Host,
+    timeout: Duration,
+    /// Reading it creates its space, so that later reads do not depend on the controller.
+    pub(super) record: UserRecord,
+    stale_record: UserRecord,
+    lease: watch::Sender<PolicyLease>,
+    /// The last bytes that were decoded, and their policy.
+    decoded: Mutex<(Option<Bytes>, Arc<EtcdAccessPolicy>)>,
+}
+
+#[derive(Default)]
+struct PolicyLease {
+    /// When the last finished read began, and its result.
+    last_read: Option<(Instant, PolicyResult)>,
+    renewing_since: Option<Instant>,
+}
+
+impl PolicyLease {
+    fn policy_at(&self, time: Instant) -> Option<PolicyResult> {
+        self.last_read.as_ref().filter(|(began, _)| time < *began + READ_LEASE).map(|(_, read)| read.clone())
+    }
+}
+
+impl PolicyCache {
+    pub(crate) fn new(host: &Host, tree: &str, timeout: Duration) -> Arc<Self> {
+        let client = host.space().with_deadline(timeout).expect("the timeout is valid");
+        Arc::new(Self {
+            host: host.clone(),
+            timeout,
+            record: UserRecord::new(&client, tree, Consistency::Follower),
+            stale_record: UserRecord::new(&client, tree, Consistency::Stale { lag_ms_max: None }),
+            lease: watch::Sender::new(PolicyLease::default()),
+            decoded: Mutex::new((None, Arc::new(EtcdAccessPolicy::new(Default::default())))),
+        })
+    }
+
+    /// The policy with all changes of rights that have been answered. One that `may_be_stale` needs no quorum.
+    pub(crate) async fn get(self: &Arc<Self>, may_be_stale: bool) -> PolicyResult {
+        let arrived = Instant::now();
+        let recent = self.lease.borrow().policy_at(arrived + READ_LEASE / 2);
+        match recent {
+            Some(Ok(policy)) => Ok(policy),
+            _ => Box::pin(self.get_and_renew(arrived, may_be_stale)).await,
+        }
+    }
+
+    /// The latest record, and its policy.
+    pub(super) async fn read(&self) -> Result<(Option<Value>, Arc<EtcdAccessPolicy>), Status> {
+        let stored = if self.has_format_level().await? { self.record.read().await? } else { None };
+        self.decode(stored.as_ref()).map(|policy| (stored, policy))
+    }
+
+    pub(super) async fn has_format_level(&self) -> Result<bool, Status> {
+        let learning = async {
+            loop {
+                match self.host.chunks().map_or(Ok(FormatLevel::LATEST), |chunks| chunks.format_level()) {
+                    Ok(level) => return level >= FormatLevel::ETCD_USERS,
+                    Err(_) => sleep(LEVEL_POLL_INTERVAL).await,
+                }
+            }
+        };
+        timeout(self.timeout, learning).await.map_err(|_| Status::TIMEOUT)
+    }
+
+    async fn get_and_renew(self: &Arc<Self>, arrived: Instant, may_be_stale: bool) -> PolicyResult {
+        let (mut lease, mut renewing_since) = (self.lease.subscribe(), self.start_renewal());
+        let confirmed = loop {
+            let (policy, is_renewing) = {
+                let lease = lease.borrow_and_update();
+                (lease.policy_at(arrived), lease.renewing_since.is_some())
+            };
+            if let Some(policy) = policy {
+                break policy;
+            }
+            if !is_renewing {
+                renewing_since = self.start_renewal();
+            }
+            let deadline = if may_be_stale { renewing_since + STALE_AFTER } else { arrived + self.timeout };
+            if timeout_at(deadline, lease.changed()).await.is_err() {
+                break Err(Status::TIMEOUT);
+            }
+        };
+        if confirmed.is_ok() || !may_be_stale {
+            return confirmed;
+        }
+        // The last copy may be days old, if the node had no calls.
+        let has_users = self.has_format_level().await?;
+        let stored = if has_users { self.stale_record.read_if_space_is_known().await? } else { None };
+        self.decode(stored.as_ref())
+    }
+
+    /// Returns when the running renewal began. It is a task, because the call that starts it may not be polled again.
+    fn start_renewal(self: &Arc<Self>) -> Instant {
+        let (mut began, mut is_first) = (Instant::now(), false);
+        self.lease.send_if_modified(|lease| {
+            is_first = lease.renewing_since.is_none();
+            began = *lease.renewing_since.get_or_insert(began);
+            false
+        });
+        if is_first {
+            let cache = self.clone();
+            common::task::spawn(async move {
+                let read = cache.read().await.map(|(_, policy)| policy);
+                cache
+                    .lease
+                    .send_replace(PolicyLease { last_read: Some((began, read)), renewing_since: None });
+            });
+        }
+        began
+    }
+
+    fn decode(&self, stored: Option<&Value>) -> PolicyResult {
+        let (mut decoded, bytes) = (self.decoded.lock(), stored.map(|stored| &stored.bytes[..]));
+        if decoded.0.as_deref() != bytes {
+            let policy = EtcdAccessPolicy::new(self.record.decode(stored)?);
+            *decoded = (bytes.map(Bytes::copy_from_slice), Arc::new(policy));
+        }
+        Ok(decoded.1.clone())
+    }
+}

@@ -1,0 +1,60 @@
+//! The stored users and roles of a tree: one value in the tree's shard, so a change is one compare-and-set.
+
+use access::ETCD_USERS_SPACE;
+use access::etcd::EtcdUserDirectory;
+use client::{Client, Code, Error, Value};
+use service_recipes::missing_space_as_empty;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// A node uses the record for calls that arrive up to this long after it began to read it.
+pub(super) const READ_LEASE: Duration = Duration::from_millis(250);
+
+/// After this long, every node enforces a write. The margin is for clocks that run at different rates.
+pub(super) const ENFORCEMENT_DELAY: Duration = READ_LEASE.saturating_add(Duration::from_millis(30));
+
+pub(crate) struct UserRecord {
+    space: Client,
+    key: String,
+}
+
+impl UserRecord {
+    pub(crate) fn new(client: &Client, tree: &str, consistency: client::Consistency) -> Self {
+        Self {
+            space: client.space(ETCD_USERS_SPACE).with_consistency(consistency),
+            key: format!("{{{tree}}}"),
+        }
+    }
+
+    pub(crate) async fn read(&self) -> Result<Option<Value>, Error> {
+        missing_space_as_empty(self.space.get(&self.key).await)
+    }
+
+    /// The same, without asking the controller whether the space exists.
+    pub(super) async fn read_if_space_is_known(&self) -> Result<Option<Value>, Error> {
+        if self.space.is_space_unknown_locally() { Ok(None) } else { self.read().await }
+    }
+
+    pub(crate) fn decode(&self, stored: Option<&Value>) -> Result<EtcdUserDirectory, Error> {
+        let Some(stored) = stored else { return Ok(EtcdUserDirectory::default()) };
+        proto::decode(&stored.bytes).map_err(|error| Error::Rejected {
+            code: Code::BadRequest,
+            message: format!("the key {} of the space {ETCD_USERS_SPACE} is malformed: {error}", self.key),
+        })
+    }
+
+    /// Returns once every node enforces `new`; false if the record is not `stored` any more.
+    pub(crate) async fn replace(
+        &self,
+        stored: Option<&Value>,
+        new: &EtcdUserDirectory,
+    ) -> Result<bool, Error> {
+        let changes_rights = new.is_enabled || self.decode(stored)?.is_enabled;
+        let guarded = self.space.transaction().when(&self.key, Value::unchanged(stored));
+        let is_written = guarded.put(&self.key, proto::encode(new)).commit().await?.held;
+        if is_written && changes_rights {
+            sleep(ENFORCEMENT_DELAY).await;
+        }
+        Ok(is_written)
+    }
+}
