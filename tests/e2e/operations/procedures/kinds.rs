@@ -4,6 +4,7 @@ mod balancer;
 mod caches;
 mod certificates;
 mod documents;
+mod etcd_users;
 mod files;
 mod keys;
 mod kind;
@@ -23,7 +24,7 @@ pub use keys::USER_SPACE;
 pub use kind::{Items, Kind};
 pub use public_reads::check_s3_refusals;
 
-pub const ALL: [&dyn Kind; 21] = [
+pub const ALL: [&dyn Kind; 22] = [
     &keys::Keys,
     &files::Files,
     &versions::Versions,
@@ -37,6 +38,7 @@ pub const ALL: [&dyn Kind; 21] = [
     &redis::Databases,
     &caches::Caches,
     &trees::Trees,
+    &etcd_users::EtcdUsers,
     &znodes::Znodes,
     &rooms::Rooms,
     &documents::SCHEDULES,

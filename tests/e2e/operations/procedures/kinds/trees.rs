@@ -84,13 +84,13 @@ fn to_item(kv: &Value) -> (String, Vec<u8>) {
     (String::from_utf8_lossy(&key).into_owned(), kv.to_string().into())
 }
 
-fn request(to: &Installation, method: &str, body: &Value) -> RequestBuilder {
+pub(super) fn request(to: &Installation, method: &str, body: &Value) -> RequestBuilder {
     Api::new(to.next_address_of("etcd"))
         .with_token(&to.credentials.token)
         .request(&format!("POST /v3/{method}"))
         .body(body.to_string())
 }
 
-async fn call(to: &Installation, method: &str, body: Value) -> Value {
+pub(super) async fn call(to: &Installation, method: &str, body: Value) -> Value {
     serde_json::from_slice(&send_successfully(|| request(to, method, &body)).await).expect("JSON")
 }
