@@ -258,6 +258,11 @@ impl Tree {
 
     pub(super) async fn query(&self, query: &TreeQuery<'_>, bytes_max: u32) -> Result<TreePage, TreeError> {
         let mut page = self.query_without_tails(query, bytes_max).await?;
+        self.complete_long_value(&mut page).await?;
+        Ok(page)
+    }
+
+    pub(super) async fn complete_long_value(&self, page: &mut TreePage) -> Result<(), TreeError> {
         // A value with tails exceeds every page, so it is in the only row.
         if let [TreeChange { entry, .. }] = &mut page.rows[..]
             && entry.value.len() == VALUE_BYTES_MAX
@@ -265,7 +270,7 @@ impl Tree {
         {
             Box::pin(self.read_tails(entry)).await?;
         }
-        Ok(page)
+        Ok(())
     }
 
     /// Completes a long value. Its tails never change, and are purged with its version.

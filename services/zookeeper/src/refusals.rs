@@ -45,7 +45,7 @@ pub(crate) const FRAME_LENGTH: Refusal<'static> = Refusal {
     kind: RefusalKind::Request,
     source: "zookeeper",
     reason: "a request is too long, or has no header",
-    remedy: "send less, or raise services.zookeeper.message_bytes_max, and a small node's memory limit",
+    remedy: "send less, or raise services.zookeeper.message_bytes_max",
 };
 
 /// Records `refusal`, and returns the error that closes the connection.

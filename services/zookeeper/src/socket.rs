@@ -110,7 +110,7 @@ impl<'a> FramedSocket<'a> {
         Some(Box::pin(async move { account.reserve_without_deadline(bytes..=bytes).await }))
     }
 
-    /// The setting, unless the node could never reserve the memory for such a request.
+    /// The setting, as far as one reservation covers it. On the smallest node, that is 4 bytes less than the highest setting.
     fn request_bytes_max(&self) -> usize {
         let covered = (self.account.bytes_max() / REQUEST_COPIES).saturating_sub(size_of::<u32>());
         self.connection.message_bytes_max().min(covered.max(REQUEST_BYTES_MAX))

@@ -27,7 +27,7 @@ const NODE: NodeId = NodeId(1);
 
 #[derive(Default)]
 pub struct EmbeddedNodeOptions<'a> {
-    /// The service's custom settings, each `name=value`.
+    /// The service's custom settings or its `message_bytes_max`, each `name=value`.
     pub settings: &'a [&'a str],
     pub requires_tokens: bool,
     /// The service's port then accepts TLS beside plaintext, and has a `client_authority`.
@@ -67,7 +67,12 @@ impl EmbeddedNode {
             tls = Tls::new(TlsMode::Accept, nodes.issue("n1")).expect("the files are valid");
             apply_setting(&mut custom, &format!("client_authority={}", clients.path().display()));
         }
-        options.settings.iter().for_each(|setting| apply_setting(&mut custom, setting));
+        for setting in options.settings {
+            match setting.strip_prefix("message_bytes_max=").zip(settings.doors.as_mut()) {
+                Some((bytes, doors)) => doors.message_bytes_max = bytes.parse().expect("a number"),
+                None => apply_setting(&mut custom, setting),
+            }
+        }
         let (is_cut_off, cut_off_signal) = watch::channel(false);
         let environment = HostEnvironment::default()
             .with_custom_settings([(name.to_owned(), custom)].into())

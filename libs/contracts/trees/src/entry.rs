@@ -97,6 +97,12 @@ pub struct TreeChange {
 }
 
 impl TreeChange {
+    /// Whether either version's value exceeds one record.
+    #[doc(hidden)]
+    pub fn has_long_value(&self) -> bool {
+        self.previous.iter().chain([&self.entry]).any(|version| version.value_bytes > crate::VALUE_BYTES_MAX)
+    }
+
     /// Its revision.
     pub fn revision(&self) -> u64 {
         self.entry.counters.modified

@@ -25,6 +25,8 @@ pub struct WatchHub {
     pub(crate) activated: Notify,
     pub(crate) history_memory: MemoryAccount,
     history: SharedReads<HistoryPage>,
+    /// A long value takes many times what `history` allows for a read.
+    long_read_turn: tokio::sync::Mutex<()>,
     watcher_budget: WatcherBudget,
     pub(crate) metrics: WatchMetrics,
 }
@@ -82,6 +84,7 @@ impl WatchHub {
             detail,
             registry,
             activated: Notify::new(),
+            long_read_turn: tokio::sync::Mutex::new(()),
             history: SharedReads::new(memory.cache_bytes(CACHE_BYTES_MAX), 2 * PAGE_BYTES as usize),
             history_memory: memory.account(account, MemoryClass::Read),
             watcher_budget: WatcherBudget::new(memory, metrics.watcher_bytes.clone()),
@@ -141,7 +144,8 @@ impl WatchHub {
         detail: ChangeDetail,
     ) -> Result<(HistoryPage, usize), TreeError> {
         self.metrics.history_reads.inc();
-        let page = self.tree.changes_page(range, from, detail, PAGE_BYTES).await?;
+        let page =
+            self.tree.changes_page_in_turn(range, from, detail, PAGE_BYTES, &self.long_read_turn).await?;
         if page.state.incarnation != incarnation {
             return Err(TreeRefusal::Compacted.into());
         }

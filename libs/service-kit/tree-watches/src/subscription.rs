@@ -295,6 +295,10 @@ impl Watcher {
         };
         let through = head.revision.min(page.next.revision() - 1);
         let changes = page.changes[..page.changes.partition_point(|it| it.revision() <= through)].to_vec();
+        if let Some(change) = changes.first().filter(|change| change.has_long_value()) {
+            // The reservation does not cover it.
+            return Ok(BoundedDelivery::LargeRevision(change.revision()));
+        }
         memory.shrink_to(COPIES * changes.iter().map(|it| it.memory_bytes()).sum::<usize>());
         Ok(BoundedDelivery::Whole(Delivery::Changes { changes, through }, memory))
     }
