@@ -1,22 +1,20 @@
 //! Users and roles as a kind of data.
 
-use super::record::{ENFORCEMENT_DELAY, UserRecord};
+use super::record::UserRecord;
 use crate::settings::{EVENTS_PORT, MAIN_PORT};
 use access::{ETCD_USERS_SPACE, TokenMode};
 use client::{Client, Consistency};
 use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
-use proto::{Code, Error, FormatLevel, IntoError};
-use service_host::{
-    CentralKey, DataFinding, DataKind, DataSpace, Host, RestorePlan, RestorePreview, RestoreTarget,
-};
+use proto::{Error, FormatLevel, IntoError};
+use service_host::{CentralKey, DataFinding, DataKind, DataSpace, Host, RestorePlan, RestorePreview};
 
 pub(crate) struct EtcdUserData;
 
-/// Writes the users before the trees are loaded, so that no key is ever served without them.
+/// Keeps users from clusters whose older nodes would ignore them, and warns if trees come without them.
 #[derive(Default)]
 struct UserRestorePlan {
-    records: Vec<(Vec<u8>, Vec<u8>)>,
+    restores_users: bool,
     omits_users: bool,
     restores_trees: bool,
 }
@@ -65,13 +63,9 @@ impl RestorePlan for UserRestorePlan {
         space == ETCD_USERS_SPACE
     }
 
-    fn merges_all_keys(&self) -> bool {
-        true
-    }
-
-    fn collect(&mut self, space: &str, is_restored: bool, key: &[u8], value: &[u8]) {
+    fn collect(&mut self, space: &str, is_restored: bool, _: &[u8], _: &[u8]) {
         match space {
-            ETCD_USERS_SPACE if is_restored => self.records.push((key.to_vec(), value.to_vec())),
+            ETCD_USERS_SPACE if is_restored => self.restores_users = true,
             ETCD_USERS_SPACE => self.omits_users = true,
             trees::SPACE => self.restores_trees |= is_restored,
             _ => {}
@@ -79,7 +73,7 @@ impl RestorePlan for UserRestorePlan {
     }
 
     fn format_level(&self) -> FormatLevel {
-        if self.records.is_empty() { FormatLevel::FIRST } else { FormatLevel::ETCD_USERS }
+        if self.restores_users { FormatLevel::ETCD_USERS } else { FormatLevel::FIRST }
     }
 
     fn prepare<'a>(&'a mut self, _: &'a Client) -> BoxFuture<'a, Result<RestorePreview, Error>> {
@@ -90,22 +84,6 @@ impl RestorePlan for UserRestorePlan {
             ));
         }
         Box::pin(std::future::ready(Ok(preview)))
-    }
-
-    fn merge<'a>(&'a self, target: &'a RestoreTarget) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async move {
-            for (key, value) in &self.records {
-                let put = target.fenced(target.client.space(ETCD_USERS_SPACE).transaction().put(key, value));
-                if !put.commit().await.map_err(IntoError::into_error)?.held {
-                    return Err(Error::new(
-                        Code::BadRequest,
-                        "the restore was abandoned, or another run has taken over",
-                    ));
-                }
-                tokio::time::sleep(ENFORCEMENT_DELAY).await;
-            }
-            Ok(())
-        })
     }
 }
 

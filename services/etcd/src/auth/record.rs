@@ -11,7 +11,7 @@ use tokio::time::sleep;
 pub(super) const READ_LEASE: Duration = Duration::from_millis(250);
 
 /// After this long, every node enforces a write. The margin is for clocks that run at different rates.
-pub(super) const ENFORCEMENT_DELAY: Duration = READ_LEASE.saturating_add(Duration::from_millis(30));
+const ENFORCEMENT_DELAY: Duration = READ_LEASE.saturating_add(Duration::from_millis(30));
 
 pub(crate) struct UserRecord {
     space: Client,
