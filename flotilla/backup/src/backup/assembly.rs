@@ -35,6 +35,8 @@ type Earlier = PeekableEntries<EntryMerger<BackupPartReader>>;
 pub(crate) struct ClusterDataTotals {
     pub(crate) keys: u64,
     pub(crate) bytes: u64,
+    /// Whether a tree's value has tail records.
+    pub(crate) has_long_values: bool,
 }
 
 /// A reader of a group's copy.
@@ -137,6 +139,9 @@ impl<'a> ClusterSnapshotEntryIter<'a> {
                 {
                     continue;
                 }
+                self.total.has_long_values |= Some(place.space) == self.tree_space
+                    && trees::layout::TreeRoot::split(&place.key)
+                        .is_some_and(|(root, _)| root.tail_owner(&place.key).is_some());
                 self.total.keys += 1;
                 self.total.bytes += (place.key.len() + value.len()) as u64;
                 return Ok(Some(BackupEntryOrTombstone {

@@ -10,7 +10,8 @@ use crate::format::damage::BackupDamage;
 use crate::format::draft::PartialBackupGuard;
 use crate::format::inventory::BackupInventory;
 use crate::format::manifest::{
-    BackupFileContents, BackupManifest, FORMAT, FORMAT_PARTIAL, FORMAT_WITH_FILES, StoredBackup,
+    BackupFileContents, BackupManifest, FORMAT, FORMAT_LONG_VALUES, FORMAT_PARTIAL, FORMAT_WITH_FILES,
+    StoredBackup,
 };
 use crate::format::merge::EntryMerger;
 use crate::format::parts::{BackupPartReader, PartChecksum};
@@ -37,7 +38,7 @@ pub(crate) async fn write_snapshot(
         pace.charge_and_wait(written).await;
     };
     let inventory = take_inventory(&mut copied, observer).await?;
-    let (ClusterDataTotals { keys, bytes }, parts) =
+    let (ClusterDataTotals { keys, bytes, has_long_values }, parts) =
         write_entries_and_tombstones((&mut copied, &inventory), earlier, folder, step).await?;
     drop(progress);
     let (highest_revision, tree_revisions) = (copied.highest_revision(), copied.tree_revisions());
@@ -59,6 +60,7 @@ pub(crate) async fn write_snapshot(
         |files: &[PartChecksum]| -> Vec<String> { files.iter().map(|file| file.name.clone()).collect() };
     let manifest = BackupManifest {
         format: match file_bytes {
+            _ if has_long_values => FORMAT_LONG_VALUES,
             _ if !missing_shards.is_empty() => FORMAT_PARTIAL,
             Some(_) => FORMAT_WITH_FILES,
             None => FORMAT,

@@ -44,6 +44,9 @@ pub(crate) const FORMAT_PARTIAL: u32 = 3;
 /// The version of the public part of an encrypted backup's manifest.
 const FORMAT_ENCRYPTED: u32 = 4;
 
+/// The version with tree values of several records. Earlier releases refuse it, where they would cut those values short.
+pub(crate) const FORMAT_LONG_VALUES: u32 = 5;
+
 /// Maximum length of a chain of incremental backups; all are open while they are read.
 pub(crate) const CHAIN_MAX: usize = 100;
 
@@ -271,9 +274,9 @@ impl StoredBackup {
         let damaged = |why: String| Error::Failed(format!("{} is damaged: {why}", path.display()));
         let manifest: BackupManifest =
             serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
-        if !(FORMAT..=FORMAT_ENCRYPTED).contains(&manifest.format) {
+        if !(FORMAT..=FORMAT_LONG_VALUES).contains(&manifest.format) {
             let why =
-                format!("has format {}, this build reads {FORMAT} to {FORMAT_ENCRYPTED}", manifest.format);
+                format!("has format {}, this build reads {FORMAT} to {FORMAT_LONG_VALUES}", manifest.format);
             return Err(Error::Failed(format!("{} {why}", path.display())));
         }
         let is_name = |name: &String| {

@@ -32,11 +32,13 @@ mod state;
 mod store;
 #[cfg(test)]
 mod tests;
-mod value_use;
 mod writer;
 pub mod znodes;
 
 pub use command::{Comparison, Instruction, KeyCounterField, LoadedItem, Relation, TreeCommand};
+#[doc(hidden)]
+#[doc(hidden)]
+pub use command::{ValueComparison, ValueUse};
 pub use entry::{HistoryPosition, KeyCounters, TreeChange, TreeEntry};
 pub use key_range::KeyRange;
 #[doc(hidden)]
@@ -53,9 +55,6 @@ pub use state::{TreePhase, TreeState};
 #[doc(hidden)]
 pub use store::SkipRule;
 pub use store::{OrderedRecords, RawRecord, TreeStore};
-#[doc(hidden)]
-#[doc(hidden)]
-pub use value_use::{ValueComparison, ValueUse};
 pub use writer::record_floor;
 pub use writer::{apply, continue_above_shard, discard_version, fire_timer, report_outage};
 

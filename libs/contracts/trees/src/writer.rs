@@ -22,7 +22,6 @@ use crate::store::TreeStore;
 use crate::znodes::ZnodeCommand;
 use crate::{PART_BYTES, RETENTION_MS_DEFAULT, VALUE_BYTES_MAX};
 use bincode::{BorrowDecode, Encode};
-use scratch::ScratchName;
 
 /// The most changes or records that one step of a purge or a deletion removes: about a millisecond's work.
 const REMOVED_PER_STEP_MAX: usize = 1_024;
@@ -40,6 +39,20 @@ enum Timer<'a> {
     Outage,
     /// Removes a scratch record, also of a tree that does not exist.
     Scratch(ScratchName<'a>),
+}
+
+/// What a scratch record holds. Variants are only added at the end.
+#[derive(Clone, Copy, Encode, BorrowDecode)]
+enum ScratchName<'a> {
+    StagedPart(u128, u8),
+    /// Empty. It exists while any values are copied, so other puts need one lookup.
+    AnyCopied,
+    /// Empty. It exists while this key's values are copied.
+    CopiedKey(&'a [u8]),
+    /// The list of the ranges whose values are copied.
+    CopiedRanges,
+    /// The incarnation and position of a key's version, and a part of its value.
+    ValueCopy(&'a [u8], u8),
 }
 
 /// A tree during one command.

@@ -1,28 +1,13 @@
 //! Scratch records hold bytes that a later command must read, which it could not do with a value. A timer removes each, so a client
 //! that dies leaves nothing behind.
 
-use super::{Timer, TreeWriter};
+use super::{ScratchName, Timer, TreeWriter};
 use crate::PART_BYTES;
 use crate::outcome::TreeOutcome;
 use crate::store::TreeStore;
-use bincode::{BorrowDecode, Encode};
 
 /// How long a part waits for the rest of its command.
 const STAGED_PART_TTL_MS: u64 = 60_000;
-
-/// Variants are only added at the end.
-#[derive(Clone, Copy, Encode, BorrowDecode)]
-pub(super) enum ScratchName<'a> {
-    StagedPart(u128, u8),
-    /// Empty. It exists while any values are copied, so other puts need one lookup.
-    AnyCopied,
-    /// Empty. It exists while this key's values are copied.
-    CopiedKey(&'a [u8]),
-    /// The list of the ranges whose values are copied.
-    CopiedRanges,
-    /// The incarnation and position of a key's version, and a part of its value.
-    ValueCopy(&'a [u8], u8),
-}
 
 impl<S: TreeStore> TreeWriter<'_, S> {
     pub(super) fn scratch(&self, name: ScratchName<'_>) -> Option<&[u8]> {

@@ -3,14 +3,12 @@
 //! Its client asks for copies, and then reads the values. When its transaction arrives, each key is either as the client read it, or
 //! was written since and has a copy. Nobody waits for anybody.
 
-use super::TreeWriter;
-use super::scratch::ScratchName;
-use crate::command::{Comparison, Instruction};
+use super::{ScratchName, TreeWriter};
+use crate::command::{Comparison, Instruction, ValueComparison, ValueUse};
 use crate::entry::HistoryPosition;
 use crate::key_range::KeyRange;
 use crate::outcome::TreeRefusal;
 use crate::store::TreeStore;
-use crate::value_use::{ValueComparison, ValueUse};
 use crate::{KEY_BYTES_MAX, PART_BYTES};
 
 /// How long values are copied, and how long a copy lasts: longer than a request to etcd's endpoint.
