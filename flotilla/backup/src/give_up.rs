@@ -54,6 +54,8 @@ pub struct GiveUpOptions {
     pub groups: Vec<u64>,
     /// Whether all automations whose rules return stay paused afterwards, not only those that delete.
     pub paused: bool,
+    /// Names of trees, and revisions that they continue above.
+    pub tree_revisions: Vec<(String, u64)>,
     /// Its expected epoch applies to the first change.
     pub admin: AdminOptions,
 }
@@ -103,6 +105,13 @@ async fn replace_groups(
     let groups = find_lost_shards(&client, &options.groups, &earlier, &map).await?;
     let (names, shard_count) = (join_groups(groups.keys().copied()), map.shard_map.shards);
     let pauses = PauseClient::connect(context, PauseReason::GiveUp, options.paused).await?;
+    // The level that has pauses also has the floors of trees.
+    let tree_revisions = pauses.is_supported.then_some(&options.tree_revisions[..]);
+    if tree_revisions.is_none() && !options.tree_revisions.is_empty() {
+        return Err(Error::Failed(
+            "--tree-above needs format level 5; below it, trees take their shard's floor".to_owned(),
+        ));
+    }
     let from = locate_backup()?;
     let source = ShardSource::open(from.as_ref(), &client, context, &Vec::from_iter(groups.values())).await?;
     let previewed =
@@ -112,6 +121,9 @@ async fn replace_groups(
         text.push_str(&preview::describe(&client, &map, *group, lost, &source).await?);
     }
     text.push_str(&rules.describe(pauses.is_supported));
+    if matches!(tree_revisions, Some([])) && from.is_none() && source.space_id(trees::SPACE).is_some() {
+        text.push_str("If etcd's clients have seen revisions above 10^13, name the highest with --tree-above, or revisions may repeat.\n");
+    }
     let others =
         join_groups(preview::groups_without_quorum(&map).into_iter().filter(|it| !groups.contains_key(it)));
     let advice = (!others.is_empty()).then(|| format!("The repair needs {others} too, which has no quorum: start its nodes and repeat this command, or run `flotilla group give-up {names} {others}` with the same --from."));
@@ -130,7 +142,7 @@ async fn replace_groups(
     let mut uploaders = Vec::new();
     for group in &given_up {
         uploaders.push(
-            recreate(&client, group, shard_count, (&source, pauses.is_supported), &*context.observer)
+            recreate(&client, group, shard_count, (&source, tree_revisions), &*context.observer)
                 .await
                 .map_err(resumable)?,
         );
@@ -256,12 +268,12 @@ async fn take_off_the_map(admin: &AdminClient, group: GroupId) -> Result<GivenUp
     )))
 }
 
-/// Fills the shards of `group`, and has them served. The level that has pauses also `has_tree_floors`.
+/// Fills the shards of `group`, and has them served.
 async fn recreate(
     client: &Client,
     group: &GivenUpGroupJson,
     shard_count: u32,
-    (source, has_tree_floors): (&ShardSource, bool),
+    (source, tree_revisions): (&ShardSource, Option<&[(String, u64)]>),
     observer: &dyn Observer,
 ) -> Result<ShardUploader, Error> {
     let mut uploader = ShardUploader::begin(client, GroupId(group.id), shard_count).await?;
@@ -270,7 +282,7 @@ async fn recreate(
         observer.warn("an earlier run has recreated shards, and these stay as they are");
     }
     if !waiting.shards.is_empty() {
-        let owned = source.upload(&mut uploader, has_tree_floors).await?;
+        let owned = source.upload(&mut uploader, tree_revisions).await?;
         blobs::record_blobs(client, source, owned, &mut uploader).await?;
         automations::lower_offsets(client, source, &waiting, observer).await?;
         uploader.activate().await?;

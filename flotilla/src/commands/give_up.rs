@@ -7,7 +7,7 @@ use crate::commands::backup_error::from_failure;
 use crate::commands::interruption::{interruptible, run_until_signal};
 use crate::commands::kv::{ask_confirmation, require_terminal};
 use crate::commands::observer::TerminalObserver;
-use flotilla_backup::{GIVEN_UP_PATH, GiveUpOptions, give_up_groups};
+use flotilla_backup::{GIVEN_UP_PATH, GiveUpOptions, REVISIONS_ABOVE_MAX, give_up_groups};
 use kvserver::service::GivenUpGroupJson;
 use serde_json::json;
 use service_cli::arguments::parse_group;
@@ -31,9 +31,21 @@ pub(crate) struct GiveUpArgs {
     /// Keep all automations whose rules return paused afterwards, not only those that delete
     #[arg(long)]
     paused: bool,
+    /// Continue this etcd tree above a revision that its clients saw; needed above 10^13 if no backup shows it; may be repeated
+    #[arg(long, value_name = "NAME=REVISION", value_parser = parse_tree_revision)]
+    tree_above: Vec<(String, u64)>,
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
+}
+
+fn parse_tree_revision(text: &str) -> Result<(String, u64), String> {
+    let parsed = text
+        .split_once('=')
+        .and_then(|(name, revision)| Some((name.to_owned(), revision.parse::<u64>().ok()?)));
+    parsed.filter(|(name, revision)| !name.is_empty() && *revision <= REVISIONS_ABOVE_MAX).ok_or_else(|| {
+        format!("expected a tree and a revision of at most {REVISIONS_ABOVE_MAX}, as in etcd=1234")
+    })
 }
 
 /// Runs the command.
@@ -44,7 +56,12 @@ pub(crate) async fn run(admin: &AdminConnectionArgs, args: GiveUpArgs) -> Result
     let mut signals = ShutdownSignalReceiver::install_handlers()?;
     let locate_backup =
         || backup.take().map(|path| path.and_then(interruptible)).transpose().map_err(from_failure);
-    let options = GiveUpOptions { groups: args.groups, paused: args.paused, admin: admin_options(admin) };
+    let options = GiveUpOptions {
+        groups: args.groups,
+        paused: args.paused,
+        tree_revisions: args.tree_above,
+        admin: admin_options(admin),
+    };
     let mut repaired =
         run_until_signal(&mut signals, give_up_groups(&context, &options, &locate_backup), RESUME_ADVICE)
             .await?;

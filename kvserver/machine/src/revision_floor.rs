@@ -14,7 +14,7 @@ use super::shard::Shard;
 use proto::{Revision, SHARDS_MAX, ShardId, SpaceId};
 use raftstore_machine::LoadError;
 use trees::TreeState;
-use trees::floor::{FLOOR_DIVISOR, SHORT_REVISION_LIMIT, scale_shard_floor};
+use trees::floor::{FLOOR_DIVISOR, SHORT_REVISION_LIMIT, scale_shard_floor, takes_scaled_floor};
 use trees::layout::TreeRoot;
 
 /// The lowest floor. No shard counts this far by itself, so a revision above it shows that the shard was raised.
@@ -35,6 +35,12 @@ const PLAUSIBLE_MS: std::ops::Range<u64> = 1_767_225_600_000..1_767_225_600_000 
 /// A wrong clock still ticks, and counts within this period: 50 days.
 const WRONG_CLOCK_PERIOD_MS: u64 = 1 << 32;
 
+/// A tree's lead over the scaled floor is rounded up to a multiple of this, which the clock covers in four years.
+const TREE_LEAD_STEP: u64 = 1 << 42;
+
+/// What the gaps of restores and a fast clock may add to a lead before it takes the next step: 24 days.
+const TREE_LEAD_TOLERANCE: u64 = 1 << 36;
+
 /// The revision above which a restored or recreated shard continues. `highest` is the highest revision or lease id that was known at
 /// `known_at_ms`; both times are Unix milliseconds.
 pub fn revision_floor(highest: Revision, known_at_ms: u64, now_ms: u64) -> Revision {
@@ -51,15 +57,19 @@ pub fn revision_floor(highest: Revision, known_at_ms: u64, now_ms: u64) -> Revis
     Revision(floor.min(REVISION_FLOOR_MAX))
 }
 
-/// The same for a tree that had the revision `known`. Unless that has 15 digits already, it makes a fraction of a shard's jump.
-pub fn tree_revision_floor(known: u64, known_at_ms: u64, now_ms: u64) -> u64 {
+/// The same for the tree `name`, which had the revision `known`.
+pub fn tree_revision_floor(name: &str, known: u64, known_at_ms: u64, now_ms: u64) -> u64 {
     let shard_floor = |highest, now_ms| revision_floor(Revision(highest), known_at_ms, now_ms).0;
-    if known >= SHORT_REVISION_LIMIT {
+    if !takes_scaled_floor(name, known) {
         return shard_floor(known, now_ms);
     }
     let then = shard_floor(0, known_at_ms);
     let jump = (shard_floor(then, now_ms) - then) / FLOOR_DIVISOR;
-    scale_shard_floor(shard_floor(0, now_ms)).max(known + jump)
+    // A newer backup shows a smaller lead. Rounded, both give the same floor, so they can be restored in any order.
+    let lead = known.saturating_sub(scale_shard_floor(then) + TREE_LEAD_TOLERANCE);
+    let by_clock = scale_shard_floor(shard_floor(0, now_ms));
+    let rounded = by_clock + lead.next_multiple_of(TREE_LEAD_STEP);
+    (known + jump).max(if rounded < SHORT_REVISION_LIMIT { rounded } else { by_clock })
 }
 
 /// The shard, name and revision of each tree in a piece of a backup; a later one replaces an earlier one.

@@ -17,7 +17,7 @@ use super::value::INLINE_BYTES_MAX;
 use proto::{Revision, ShardId, SpaceId, WritePrecondition};
 use std::borrow::Cow;
 use std::ops::Bound;
-use trees::floor::{FLOOR_MAX, scale_shard_floor};
+use trees::floor::{FLOOR_MAX, ZOOKEEPER_TREE, scale_shard_floor};
 use trees::layout::TreeRoot;
 use trees::{OrderedRecords, RawRecord, TreeCommand, TreeOutcome, TreeStore};
 
@@ -56,6 +56,8 @@ impl KvMachine {
         self.serving_shards().any(|(_, shard)| {
             shard.events.shard_revision().0 >= REVISION_FLOOR_MIN
                 && shard.system_record(&[ALL_TREES_FLOOR]).is_none()
+                // A tree that is restored alone raises its shard, which says nothing about other shards.
+                && shard.system_records_under(&[TREE_FLOOR]).next().is_none()
         })
     }
 
@@ -231,6 +233,9 @@ impl TreeStore for ShardTreeStore<'_> {
     }
 
     fn floor(&self, root: &[u8]) -> Option<u64> {
+        if TreeRoot::parse(root)?.name() == ZOOKEEPER_TREE {
+            return None;
+        }
         let read = |key: &[u8]| self.shard.system_record(key).and_then(parse_be_u64);
         let floor = read(&space_record_key(TREE_FLOOR, self.space, root)).max(read(&[ALL_TREES_FLOOR]))?;
         Some(floor.min(FLOOR_MAX))

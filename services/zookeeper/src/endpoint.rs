@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tree_watches::WatchMetrics;
 
-pub(crate) const TREE: &str = "zookeeper";
+pub(crate) const TREE: &str = trees::floor::ZOOKEEPER_TREE;
 
 /// How long a new tree keeps its history. No client can read the past, so only watchers that are behind need it, and they have
 /// until the purge. A deletion frees no memory before that.

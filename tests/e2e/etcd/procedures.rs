@@ -71,7 +71,7 @@ async fn a_restore_compacts_every_watch() {
     assert_eq!(watch.revisions_through(written).await, [written]);
 }
 
-/// A backup has only current versions. One tree is restored from it, in place or elsewhere, while the other goes on untouched.
+/// A backup has only current versions. One tree is restored from it with its users, in place or elsewhere, while the other goes on.
 /// Revisions keep within 14 digits, also when all shards are raised.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_tree_is_restored_alone() {
@@ -81,6 +81,7 @@ async fn one_tree_is_restored_alone() {
         node.put(key, value).await;
     }
     node.call("kv/deleterange", json!({"key": "deleted"})).await;
+    node.call("auth/user/add", json!({"name": "app", "options": {"no_password": true}})).await;
     let other_tree =
         async |etcd: &EtcdCluster| etcd.cluster.patient_client().await.tree("other").expect("a valid name");
     other_tree(&origin).await.put("k", "saved").await.expect("a put");
@@ -94,7 +95,9 @@ async fn one_tree_is_restored_alone() {
         cli.expect(1, &format!("restore {backup} --tree etcd")).await;
         cli.expect(1, &format!("restore {backup} --tree unknown")).await;
         let summary = cli.text(&format!("restore {backup} --tree etcd --into-existing --yes")).await;
-        assert!(summary.starts_with("2 keys"), "the root and one version: {summary}");
+        assert!(summary.starts_with("3 keys"), "the root, one version and the users: {summary}");
+        let users = node.call("auth/user/list", json!({})).await;
+        assert_eq!(list(&users["users"]).len(), 1, "{users}");
         let restored = node.read_all().await;
         assert_eq!(column(&restored["kvs"], "value"), [&json!("saved")]);
         assert!(last < revision(&restored) && revision(&restored) < 100_000_000_000_000, "{restored}");

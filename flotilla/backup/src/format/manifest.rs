@@ -27,7 +27,7 @@ use std::io;
 use std::num::NonZeroU64;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
-use trees::floor::SHORT_REVISION_LIMIT;
+use trees::floor::takes_scaled_floor;
 
 pub(crate) const SEALED_MANIFEST: &str = "manifest.sealed";
 pub(crate) const SUMS: &str = "SHA256SUMS";
@@ -211,14 +211,14 @@ impl BackupManifest {
         }
     }
 
-    /// A revision that the tree `name` cannot have reached by `now_ms`. A tree with 15 digits follows the shards, and so does one
+    /// A revision that the tree `name` cannot have reached by `now_ms`. An unscaled tree follows the shards, and so does one
     /// whose revision is unknown: its keys may all be older than its last jump.
     pub(crate) fn tree_floor(&self, name: &str, now_ms: u64) -> u64 {
         let known = match self.tree_revisions.get(name).copied() {
-            Some(known) if known < SHORT_REVISION_LIMIT => known,
+            Some(known) if takes_scaled_floor(name, known) => known,
             known => known.unwrap_or(0).max(self.highest_revision),
         };
-        tree_revision_floor(known, self.taken_ms, now_ms)
+        tree_revision_floor(name, known, self.taken_ms, now_ms)
     }
 
     /// Whether it names a cluster other than `cluster_id`.

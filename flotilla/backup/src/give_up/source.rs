@@ -123,11 +123,12 @@ impl ShardSource {
         Ok(ends)
     }
 
-    /// Uploads all but the records of blobs, and returns the blobs that the keys own.
+    /// Uploads all but the records of blobs, and returns the blobs that the keys own. `tree_revisions` are those that the operator
+    /// knows; `None` if the cluster keeps no floors of trees.
     pub(super) async fn upload(
         &self,
         uploader: &mut ShardUploader,
-        has_tree_floors: bool,
+        tree_revisions: Option<&[(String, u64)]>,
     ) -> Result<BTreeSet<Blob>, Error> {
         let (lost, mut owned) = (uploader.waiting().clone(), BTreeSet::new());
         let rewrites = self
@@ -135,7 +136,12 @@ impl ShardSource {
             .into_iter()
             .filter_map(|(space, it)| Some((space, it.key, it.rewrite?, None)));
         let mut rewrites = Vec::from_iter(rewrites);
-        let tree_space = self.space_id(trees::SPACE).filter(|_| has_tree_floors);
+        let tree_space = self.space_id(trees::SPACE).filter(|_| tree_revisions.is_some());
+        let (now_ms, mut tree_floors) = (SystemClock.now_ms(), BTreeMap::new());
+        for (name, seen) in tree_revisions.unwrap_or_default() {
+            let floor = kvserver::machine::tree_revision_floor(name, *seen, now_ms, now_ms);
+            tree_floors.insert(format!("{{{name}}}").into_bytes(), floor);
+        }
         let upload = async |name, place: EntrySortKey, content| {
             let (space, key) = (SpaceId(place.space), place.key);
             let (value, version, expiry) = match content {
@@ -151,8 +157,8 @@ impl ShardSource {
             if Some(space) == tree_space
                 && let Some((root, backup)) = TreeRoot::parse(&key).zip(self.backup())
             {
-                let floor = backup.manifest.tree_floor(root.name(), SystemClock.now_ms());
-                uploader.add(RecreatedEntry::tree_floor(space, key.clone(), floor)).await?;
+                let floor = tree_floors.entry(key.clone()).or_insert(0);
+                *floor = backup.manifest.tree_floor(root.name(), now_ms).max(*floor);
             }
             owned.extend(owned_blobs(name, &key, &value)?);
             uploader.add(RecreatedEntry::key(space, key, value, version, self.ttl_ms(expiry))).await
@@ -161,6 +167,11 @@ impl ShardSource {
         for (space, key, rewrite, old) in rewrites {
             let value = rewrite(old.as_deref(), SystemClock.now_ms());
             uploader.add(RecreatedEntry::key(space, key.into(), value, Version(1), None)).await?;
+        }
+        for (root, floor) in tree_floors {
+            if let Some(space) = tree_space.filter(|_| lost.contain(&root)) {
+                uploader.add(RecreatedEntry::tree_floor(space, root, floor)).await?;
+            }
         }
         Ok(owned)
     }

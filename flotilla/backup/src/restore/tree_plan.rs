@@ -10,7 +10,7 @@ use kvserver::machine::tree_revision_floor;
 use proto::Revision;
 use raftstore::{SystemClock, WallClockSource};
 use std::collections::BTreeSet;
-use trees::floor::{SHORT_REVISION_LIMIT, scale_shard_floor};
+use trees::floor::{scale_shard_floor, takes_scaled_floor};
 use trees::layout::{RootRecord, TreeRoot};
 
 /// See the module.
@@ -79,7 +79,7 @@ impl TreeLoadPlan {
     pub(super) async fn raise_existing(&self, client: &Client, revision: u64) -> Result<(), Error> {
         for tree in client.trees().await? {
             if self.includes(tree.routing_key()) {
-                self.raise_floor(&tree, floor_above(revision)).await?;
+                self.raise_floor(&tree, floor_above(&tree, revision)).await?;
             }
         }
         Ok(())
@@ -100,7 +100,7 @@ impl TreeLoadPlan {
         manifest: &BackupManifest,
         above: Option<u64>,
     ) -> Result<u64, TreeError> {
-        let mut floor = self.raise_floor(tree, above.map_or(0, floor_above)).await?;
+        let mut floor = self.raise_floor(tree, above.map_or(0, |above| floor_above(tree, above))).await?;
         // The backup's own cluster knows how far the tree has counted, unless it has lost the tree since.
         if !self.is_own_backup || manifest.tree_revisions.get(tree.name()).is_some_and(|known| *known > floor)
         {
@@ -116,7 +116,7 @@ pub(super) fn warn_of_trees_ahead(manifest: &BackupManifest, observer: &dyn Obse
     let shards =
         kvserver::revision_floor(Revision(manifest.highest_revision), manifest.taken_ms, manifest.taken_ms);
     for (name, revision) in &manifest.tree_revisions {
-        if (scale_shard_floor(shards.0)..SHORT_REVISION_LIMIT).contains(revision) {
+        if takes_scaled_floor(name, *revision) && *revision >= scale_shard_floor(shards.0) {
             observer.warn(&format!(
                 "the tree {name} is at the unusually high revision {revision}: if an older backup was restored after this one \
                  was taken, pass the last revision that its clients saw as --tree-revisions-above"
@@ -125,7 +125,7 @@ pub(super) fn warn_of_trees_ahead(manifest: &BackupManifest, observer: &dyn Obse
     }
 }
 
-fn floor_above(revision: u64) -> u64 {
+fn floor_above(tree: &Tree, revision: u64) -> u64 {
     let now_ms = SystemClock.now_ms();
-    tree_revision_floor(revision, now_ms, now_ms)
+    tree_revision_floor(tree.name(), revision, now_ms, now_ms)
 }

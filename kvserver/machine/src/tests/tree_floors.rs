@@ -5,14 +5,12 @@ use crate::revision_floor as shard_floor;
 use proto::{AfterChunkAction, GroupId, ShardCopyId, ShardTransactionPart};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use trees::floor::{SHORT_REVISION_LIMIT, scale_shard_floor};
+use trees::floor::{SHORT_REVISION_LIMIT, ZOOKEEPER_TREE, scale_shard_floor};
 use trees::{Instruction, TreeCommand, TreeOutcome};
 
 const ROOT: &[u8] = b"{t}";
 const DAY_MS: u64 = 86_400_000;
 const START_MS: u64 = 1_800_000_000_000;
-
-const _: () = assert!(scale_shard_floor(REVISION_FLOOR_MAX) < SHORT_REVISION_LIMIT);
 
 /// What a manifest says of revisions.
 #[derive(Clone, Copy)]
@@ -25,6 +23,7 @@ struct BackupRevisions {
 /// The shard of the current cluster, and the operator's clock.
 struct TreeCluster {
     harness: MachineHarness,
+    name: &'static str,
     now_ms: u64,
     loads: u64,
 }
@@ -35,13 +34,16 @@ fn empty_shard() -> MachineHarness {
 
 impl TreeCluster {
     fn new() -> Self {
-        Self { harness: empty_shard(), now_ms: START_MS, loads: 0 }
+        Self { harness: empty_shard(), name: "t", now_ms: START_MS, loads: 0 }
+    }
+
+    fn root(&self) -> Vec<u8> {
+        format!("{{{}}}", self.name).into_bytes()
     }
 
     fn run(&mut self, command: &TreeCommand<'_>) -> TreeOutcome {
-        let step = &command.encode().unwrap();
-        let answer =
-            self.harness.write(Operation::Transact { key: ROOT, adds_data: command.adds_data(), step });
+        let (key, step) = (&self.root(), &command.encode().unwrap());
+        let answer = self.harness.write(Operation::Transact { key, adds_data: command.adds_data(), step });
         let reply = proto::decode::<OperationResult<'_>>(&answer).unwrap().unwrap();
         TreeOutcome::from_reply(&reply).unwrap().unwrap()
     }
@@ -78,7 +80,7 @@ impl TreeCluster {
     }
 
     fn tree_floor(&self, backup: BackupRevisions) -> u64 {
-        tree_revision_floor(backup.tree, backup.taken_ms, self.now_ms)
+        tree_revision_floor(self.name, backup.tree, backup.taken_ms, self.now_ms)
     }
 
     /// The first run is interrupted once the tree is cleared.
@@ -100,10 +102,9 @@ impl TreeCluster {
         self.raise(scaled_floor_advance(shard_floor(backup.highest, backup.taken_ms, self.now_ms)));
     }
 
-    fn give_up(&mut self, backup: Option<BackupRevisions>) {
+    fn give_up(&mut self, tree_floor: Option<u64>) {
         let floor = shard_floor(Revision(0), self.now_ms, self.now_ms);
-        let entry =
-            backup.map(|it| RecreatedEntry::tree_floor(SpaceId::DEFAULT, ROOT.to_vec(), self.tree_floor(it)));
+        let entry = tree_floor.map(|it| RecreatedEntry::tree_floor(SpaceId::DEFAULT, self.root(), it));
         let (bytes, copy) = (&recreation_piece(S0, entry.as_slice(), (floor, true), true), ShardCopyId(1));
         self.harness = MachineHarness::over(KvMachine::new());
         for step in [
@@ -124,35 +125,43 @@ impl TreeCluster {
     }
 }
 
-/// Over decades of procedures, from any earlier backup, with clocks that are hours off and up to 8,000 revisions a second, revisions
-/// only rise, and a tree below 10^14 stays there.
+/// Over decades of procedures, from any earlier backup, with clocks that are hours off and up to 24,000 revisions a second, revisions
+/// only rise, and a tree below 10^14 stays there. ZooKeeper's only rise, at up to a million a second.
 #[test]
 fn tree_revisions_rise_and_stay_short() {
-    for seed in 0..40 {
+    let first_floor = shard_floor(Revision(0), START_MS, START_MS);
+    for seed in 0..50 {
         let (mut random, mut cluster) = (StdRng::seed_from_u64(seed), TreeCluster::new());
-        match seed % 4 {
+        let (mut revisions_per_ms, mut days_max) = (24_u64, 800_u64);
+        match seed % 5 {
             0 => {}
-            1 => cluster.import(5_000 << 32),
-            2 => cluster.import(14_000 << 32),
-            _ => cluster.raise(floor_advance(shard_floor(Revision(0), START_MS, START_MS))),
+            1 => cluster.import(1 << 44),
+            2 => {
+                (cluster.name, revisions_per_ms) = (ZOOKEEPER_TREE, 1_000);
+                cluster.import(14_000 << 32);
+            }
+            3 => {
+                // Its backups lie within one step of its lead.
+                days_max = 40;
+                cluster.import(scale_shard_floor(first_floor.0) + (1 << 43) - (1 << 37));
+            }
+            _ => cluster.raise(floor_advance(first_floor)),
         }
-        // Only a backup knows of a tree that is ahead of the clock.
-        let (is_ahead, mut last) = (seed % 4 >= 2, cluster.put());
+        let (is_ahead, mut last) = (seed % 5 >= 3, cluster.put());
         let (mut backups, mut true_ms) = (vec![cluster.backup()], START_MS);
         for step in 0..30 {
-            let elapsed_ms = DAY_MS * random.random_range(30..800_u64);
+            let elapsed_ms = DAY_MS * random.random_range(30..days_max);
             true_ms += elapsed_ms;
             cluster.now_ms = true_ms + random.random_range(0..DAY_MS / 3);
             // This stands for the writes of that time.
-            cluster.import(last + random.random_range(1..8 * elapsed_ms));
+            cluster.import(last + random.random_range(1..revisions_per_ms * elapsed_ms));
             last = cluster.put();
             backups.push(cluster.backup());
             let chosen: usize = random.random_range(0..backups.len());
             let backup = backups[chosen];
-            if seed % 4 == 2 {
-                // This tree's floor counts from its backup, so a newer one would then need `--tree-revisions-above`.
-                backups.truncate(chosen + 1);
-            }
+            // Without a backup, only the operator knows of a tree that is ahead of the clock.
+            let named =
+                is_ahead.then(|| tree_revision_floor(cluster.name, last, cluster.now_ms, cluster.now_ms));
             let procedure = random.random_range(0..9);
             match procedure {
                 0 => {
@@ -164,9 +173,14 @@ fn tree_revisions_rise_and_stay_short() {
                     cluster.harness = empty_shard();
                     cluster.restore_tree(cluster.tree_floor(backup));
                 }
-                3 => cluster.give_up(Some(backup)),
-                4 if !is_ahead => cluster.give_up(None),
-                5 if !is_ahead => cluster.replace_cluster(backup, random.random()),
+                3 => cluster.give_up(Some(cluster.tree_floor(backup))),
+                4 => cluster.give_up(named),
+                5 => {
+                    cluster.replace_cluster(backup, random.random());
+                    if let Some(floor) = named {
+                        cluster.run(&TreeCommand::RaiseFloor(floor));
+                    }
+                }
                 6 => {
                     // A give-up reverts a move, whose target had taken a write.
                     let source = cluster.copy();
@@ -181,7 +195,7 @@ fn tree_revisions_rise_and_stay_short() {
             let next = cluster.put();
             let case = format!("seed {seed}, step {step}, procedure {procedure}: {last}, then {next}");
             assert!(last < next && next < 1 << 53, "{case}");
-            assert_eq!(next < SHORT_REVISION_LIMIT, seed % 4 != 3, "{case}");
+            assert!(next < SHORT_REVISION_LIMIT || matches!(seed % 5, 2 | 4), "{case}");
             last = next;
         }
     }
@@ -192,10 +206,11 @@ fn tree_revisions_rise_and_stay_short() {
 fn tree_floors_rise_with_any_clock() {
     let clocks = [5, START_MS - DAY_MS, START_MS, START_MS + 65 * 365 * DAY_MS, 1 << 60];
     for (taken_ms, now_ms) in clocks.into_iter().flat_map(|taken| clocks.map(|now| (taken, now))) {
-        for known in [1, 5_000 << 32, 14_000 << 32] {
-            let [first, second] = [now_ms, now_ms + 1_000].map(|at| tree_revision_floor(known, taken_ms, at));
+        for known in [1, 1 << 44, 3 << 43] {
+            let [first, second] =
+                [now_ms, now_ms + 1_000].map(|at| tree_revision_floor("t", known, taken_ms, at));
             let case = format!("{known} at {taken_ms}, restored at {now_ms}");
-            assert!(known + (1 << 29) <= first && first + 16_000 <= second, "{case}");
+            assert!(known + (1 << 30) <= first && first + 32_000 <= second, "{case}");
             assert!(second < SHORT_REVISION_LIMIT, "{case}");
         }
     }
@@ -239,6 +254,6 @@ fn golden_tree_floors() {
     cluster.raise(advance);
     cluster.run(&TreeCommand::RaiseFloor(1 << 46));
     let shard = &cluster.harness.machine.shards[&S0];
-    assert_eq!(shard.system_record(b"o").unwrap(), [0, 0, 32, 0, 0, 0, 0, 2]);
+    assert_eq!(shard.system_record(b"o").unwrap(), [0, 0, 16, 0, 0, 0, 0, 4]);
     assert_eq!(shard.system_record(b"f\0\0\0\0{t}").unwrap(), [0, 0, 64, 0, 0, 0, 0, 0]);
 }

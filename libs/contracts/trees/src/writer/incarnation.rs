@@ -9,7 +9,7 @@ use crate::state::TreePhase;
 use crate::store::TreeStore;
 
 /// How much further a lost copy may have counted, if the tree is ahead of its shard's scaled floor.
-const LOST_REVISIONS_MAX: u64 = 1 << 29;
+const LOST_REVISIONS_MAX: u64 = 1 << 30;
 
 impl<S: TreeStore> TreeWriter<'_, S> {
     pub(super) fn begin_incarnation(&mut self) {
