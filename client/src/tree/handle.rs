@@ -22,6 +22,8 @@ const COMMAND_BYTES_MAX: usize = (2 << 20) - 512;
 /// So many of the longest keys fit the memory for one request on a small node.
 const FEW_KEYS_MAX: usize = 1 << 10;
 
+const STATE_QUERY: TreeQuery<'static> = TreeQuery { kind: QueryKind::State, has_values: false, cursor: None };
+
 /// A handle to one tree; cheap to clone. Its calls fail with a [`TreeError`], and reads have the client's consistency.
 #[derive(Clone, Debug)]
 pub struct Tree {
@@ -118,7 +120,7 @@ impl Tree {
 
     /// Its revision, size and phase.
     pub async fn state(&self) -> Result<TreeState, TreeError> {
-        Ok(self.query(&TreeQuery { kind: QueryKind::State, has_values: false, cursor: None }, 0).await?.state)
+        Ok(self.query(&STATE_QUERY, 0).await?.state)
     }
 
     /// Writes a key without a lease, and returns the new revision.
@@ -153,21 +155,37 @@ impl Tree {
 
     /// Sends one part at a time, so that other writes of the group pass between them.
     async fn execute_staged(&self, command: &TreeCommand<'_>) -> Result<TreeOutcome, TreeError> {
-        let rejected = |error: proto::Error| Error::rejected(error.code, error.message);
-        let encoded = command.encode_for_staging().map_err(rejected)?;
+        let encoded =
+            command.encode_for_staging().map_err(|error| Error::rejected(error.code, error.message))?;
         let (upload, mut parts) = (self.client.core.shared.random.new_request_id(), 0);
-        for bytes in encoded.chunks(PART_BYTES) {
-            let part = TreeCommand::StagePart { upload, part: parts, bytes }.encode().map_err(rejected)?;
-            self.send_command(part, true).await?;
-            parts += 1;
-        }
-        let run = TreeCommand::RunStaged { upload, parts }.encode().map_err(rejected)?;
-        match self.send_command(run, true).await {
+        let staging = async {
+            for bytes in encoded.chunks(PART_BYTES) {
+                self.execute_whole(&TreeCommand::StagePart { upload, part: parts, bytes }).await?;
+                parts += 1;
+            }
+            self.execute_whole(&TreeCommand::RunStaged { upload, parts }).await
+        };
+        let outcome = staging.await;
+        match outcome {
             Err(TreeError::Refused(refusal @ TreeRefusal::PartsMissing)) => {
                 Err(Error::unavailable(refusal.to_string()).into())
             }
-            outcome => outcome,
+            Err(TreeError::Call(Error::Rejected { .. })) if parts > 0 => {
+                // The parts may be what fills the node. If this fails too, they expire.
+                drop(self.execute_whole(&TreeCommand::RunStaged { upload, parts: 0 }).await);
+                outcome
+            }
+            // Before format level 5, the limits of one log entry decide.
+            Err(TreeError::Call(Error::Rejected { code: Code::BadRequest, .. })) => {
+                self.execute_whole(command).await
+            }
+            _ => outcome,
         }
+    }
+
+    async fn execute_whole(&self, command: &TreeCommand<'_>) -> Result<TreeOutcome, TreeError> {
+        let bytes = command.encode().map_err(|error| Error::rejected(error.code, error.message))?;
+        self.send_command(bytes, command.adds_data()).await
     }
 
     async fn send_command(&self, bytes: Vec<u8>, adds_data: bool) -> Result<TreeOutcome, TreeError> {
@@ -268,18 +286,22 @@ impl Tree {
             && entry.value.len() == VALUE_BYTES_MAX
             && entry.value_bytes > VALUE_BYTES_MAX
         {
-            Box::pin(self.read_tails(entry)).await?;
+            Box::pin(self.read_tails(entry, page.state.incarnation)).await?;
         }
         Ok(())
     }
 
     /// Completes a long value. Its tails never change, and are purged with its version.
-    async fn read_tails(&self, entry: &mut TreeEntry) -> Result<(), TreeError> {
+    async fn read_tails(&self, entry: &mut TreeEntry, incarnation: u64) -> Result<(), TreeError> {
         resize_metered(entry.value.len(), entry.value_bytes).await?;
         let (client, mut value) = (self.monotonic().client, Vec::with_capacity(entry.value_bytes));
         value.extend_from_slice(&entry.value);
         for key in self.root().tail_keys(entry) {
             value.extend_from_slice(&client.get(&key).await?.ok_or(TreeRefusal::Compacted)?.bytes);
+        }
+        // An import can give another value the same counters, and so the same records.
+        if self.monotonic().query_without_tails(&STATE_QUERY, 0).await?.state.incarnation != incarnation {
+            return Err(TreeRefusal::Compacted.into());
         }
         // Slices would keep the page, with its part of the value.
         entry.key = Bytes::copy_from_slice(&entry.key);

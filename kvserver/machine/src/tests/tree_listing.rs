@@ -115,3 +115,37 @@ fn skipping_changes_no_listing() {
         }
     }
 }
+
+/// A replica that has served listings stays equal to one that starts from a snapshot before each command, while deleted keys come
+/// back, and the tree is replaced by one that repeats its revisions.
+#[test]
+fn skipping_changes_no_command() {
+    let keys = Vec::from_iter((0..150_u16).map(u16::to_be_bytes));
+    let fill = |step| {
+        let puts = keys.iter().step_by(step).map(|key| Instruction::Put { key, value: b"", lease: None });
+        TreeCommand::Transaction(puts.collect())
+    };
+    let delete = |range| TreeCommand::Transaction(vec![Instruction::Delete(range)]);
+    let unchanged =
+        |since| TreeCommand::Transaction(vec![Instruction::RequireUnchanged { range: KeyRange::ALL, since }]);
+    let life = [
+        (fill(1), Some(150)),
+        (delete(KeyRange::Between(&keys[0][..], &keys[100][..])), Some(100)),
+        (delete(KeyRange::ALL), Some(50)),
+        (unchanged(3), None),
+        (unchanged(4), Some(0)),
+        (fill(30), Some(5)),
+        (delete(KeyRange::ALL), Some(5)),
+    ];
+    let replacement = [
+        (TreeCommand::BeginLoad { load: 1, replaces: true }, Some(0)),
+        (TreeCommand::FinishLoad { load: 1, revision: 1, retention_ms: None }, Some(0)),
+    ];
+    let mut warm = MachineHarness::new();
+    for (command, amount) in life.iter().chain(&replacement).chain(&life) {
+        let mut cold = MachineHarness::over(loaded(&copy_chunks(&mut warm.machine, 1 << 20)));
+        assert_eq!([&mut warm, &mut cold].map(|replica| run_tree_command(replica, command)), [*amount; 2]);
+        assert_eq!(list(&warm, 0, u16::MAX, true).0, list(&cold, 0, u16::MAX, false).0);
+        assert_eq!(warm.machine.digest(), cold.machine.digest());
+    }
+}

@@ -95,7 +95,7 @@ pub enum TreeCommand<'a> {
     /// Keeps a part of a command that is too large for one log entry, for a minute.
     #[doc(hidden)]
     StagePart { upload: u128, part: u8, bytes: &'a [u8] },
-    /// Removes the parts of an upload, and runs the command that they make up.
+    /// Removes the parts of an upload, and runs the command that the first `parts` make up. With 0, it abandons the upload.
     #[doc(hidden)]
     RunStaged { upload: u128, parts: u8 },
     /// Makes transactions keep a copy of the values that they write to these keys, for some seconds.
@@ -315,7 +315,8 @@ impl<'a> TreeCommand<'a> {
     /// Whether a node that is short of memory or disk refuses it.
     pub fn adds_data(&self) -> bool {
         match self {
-            Self::StagePart { .. } | Self::RunStaged { .. } => true,
+            Self::StagePart { .. } => true,
+            Self::RunStaged { parts, .. } => *parts > 0,
             Self::Transaction(program) | Self::ValueTransaction(program, _) => {
                 program.iter().any(|step| matches!(step, Instruction::Put { .. }))
             }

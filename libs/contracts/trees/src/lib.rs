@@ -37,7 +37,6 @@ pub mod znodes;
 
 pub use command::{Comparison, Instruction, KeyCounterField, LoadedItem, Relation, TreeCommand};
 #[doc(hidden)]
-#[doc(hidden)]
 pub use command::{ValueComparison, ValueUse};
 pub use entry::{HistoryPosition, KeyCounters, TreeChange, TreeEntry};
 pub use key_range::KeyRange;

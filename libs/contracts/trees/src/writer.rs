@@ -53,6 +53,8 @@ enum ScratchName<'a> {
     CopiedRanges,
     /// The incarnation and position of a key's version, and a part of its value.
     ValueCopy(&'a [u8], u8),
+    /// About how much memory all copies take.
+    CopiedBytes,
 }
 
 /// A tree during one command.
@@ -112,10 +114,15 @@ pub fn fire_timer(store: &mut impl TreeStore, key: &[u8]) -> usize {
         return 0;
     }
     store.set_timer(key, None);
-    store.set_scratch(key, None);
     let Some((root, timer)) = TreeRoot::split(key) else { return 0 };
     let mut tree = TreeWriter::new(store, root);
-    let (Some(state), Ok(timer)) = (tree.stored, proto::decode(timer)) else { return 0 };
+    let Ok(timer) = proto::decode::<Timer<'_>>(timer) else { return 0 };
+    match timer {
+        Timer::Scratch(ScratchName::ValueCopy(key, part)) => tree.set_copy(key, part, None),
+        Timer::Scratch(name) => tree.set_scratch(name, None, 0),
+        _ => {}
+    }
+    let Some(state) = tree.stored else { return 0 };
     // Timers fire in the order of their times, so a lease that ran out during an outage comes before its extension.
     let timer = match timer {
         Timer::Lease(_) if tree.timer_left_ms(Timer::Outage).is_some() => Timer::Outage,
@@ -168,7 +175,14 @@ pub fn discard_version(store: &mut impl TreeStore, record: &[u8]) -> bool {
     let Some((root, _)) = TreeRoot::split(record) else { return false };
     let record = root.tail_owner(record).unwrap_or(record);
     let mut tree = TreeWriter::new(store, root);
-    let Some(version) = tree.stored.and(root.parse_version(record)) else { return false };
+    let Some(version) = root.parse_version(record) else { return false };
+    if tree.stored.is_none() {
+        // No command has opened the tree since its shard was given up. The rest of a long value would be restored as if it were whole.
+        if tree.reader().record(&tail_key(record, 0)).is_some() {
+            tree.set_record(record, None);
+        }
+        return false;
+    }
     let key = version.key();
     if !version.attributes().is_empty() {
         tree.set_record(record, Some(&[]));

@@ -91,7 +91,7 @@ fn scratch_formats_are_fixed() {
     let uses = vec![ValueUse { instruction: 3, since: 4, comparison }];
     let commands: [(TreeCommand<'_>, &[u8]); 4] = [
         (TreeCommand::StagePart { upload: 7, part: 1, bytes: b"x" }, &[17, 7, 1, 1, b'x']),
-        (TreeCommand::RunStaged { upload: 7, parts: 2 }, &[18, 7, 2]),
+        (TreeCommand::RunStaged { upload: 8, parts: 2 }, &[18, 8, 2]),
         (TreeCommand::CopyValues(vec![range]), &[19, 1, 0, 1, b'k']),
         (
             TreeCommand::ValueTransaction(Vec::new(), uses),
@@ -105,6 +105,77 @@ fn scratch_formats_are_fixed() {
     }
     shard.put("k", 0).unwrap();
     let names = Vec::from_iter(shard.scratch.keys().map(|key| key.strip_prefix(b"{t}\x01\x05").unwrap()));
-    assert_eq!(names, [&[0, 7, 1][..], &[1], &[2, 1, b'k'], &[4, 1, b'k', 0]]);
+    assert_eq!(names, [&[0, 7, 1][..], &[1], &[2, 1, b'k'], &[4, 1, b'k', 0], &[5]]);
+    assert_eq!(shard.scratch.pop_last().unwrap().1, [1, 251, 8, 1]);
     assert_eq!(shard.scratch.pop_last().unwrap().1, [1, 1, 2, 1, b'v']);
+}
+
+/// An upload that is abandoned or incomplete frees its parts at once, and a full node accepts the former.
+#[test]
+fn a_failed_upload_frees_its_parts() {
+    for parts in [0, 1, 3] {
+        let mut shard = MemoryShard::default();
+        stage(&mut shard, TreeCommand::Transaction(vec![put(b"k", &vec![7; PART_BYTES])]));
+        let run = TreeCommand::RunStaged { upload: 7, parts };
+        assert_eq!(run.adds_data(), parts > 0);
+        assert_eq!(shard.run(run), Err(TreeRefusal::PartsMissing));
+        assert!(shard == MemoryShard::default());
+    }
+}
+
+/// A long value that loses any of its records loses them all, also in a tree that has no state yet.
+#[test]
+fn no_part_of_a_lost_value_stays() {
+    let mut shard = MemoryShard::default();
+    let run = stage(&mut shard, TreeCommand::Transaction(vec![put(b"k", &vec![7; 5 * PART_BYTES])]));
+    shard.run(run).unwrap();
+    let parts = Vec::from_iter(shard.records.keys().filter(|key| key.starts_with(b"{t}k")));
+    assert_eq!(parts.len(), 3);
+    for state in [None, shard.state.clone()] {
+        for first in 0..parts.len() {
+            let mut damaged = MemoryShard { state: state.clone(), ..shard.clone() };
+            for lost in &parts[first..] {
+                assert_eq!(discard_version(&mut damaged, lost), state.is_some());
+                assert!(damaged.records.values().all(|value| value.len() < PART_BYTES));
+            }
+            damaged.run(TreeCommand::Open).unwrap();
+            assert_eq!(damaged.tree().keys, 0);
+            damaged.assert_consistent();
+        }
+    }
+}
+
+/// Copies take bounded memory however much is written. Rewriting a key takes no more of it, and expiry gives it back.
+#[test]
+fn copies_take_bounded_memory() {
+    let (mut shard, value) = (MemoryShard::default(), &vec![7; 2 * PART_BYTES][..]);
+    let since = shard.put("first", 0).unwrap();
+    let exceeds = |shard: &mut MemoryShard, key: u8, operand_bytes: usize| {
+        let key = [key];
+        let comparison = Some(ValueComparison {
+            range: KeyRange::Key(&key[..]),
+            relation: Relation::Greater,
+            operand: &value[..operand_bytes],
+            failing_keys: Vec::new(),
+            has_more_failures: false,
+        });
+        let program = vec![Instruction::If { all: Vec::new(), else_skip: 0 }];
+        let uses = vec![ValueUse { instruction: 0, since, comparison }];
+        shard.run(TreeCommand::ValueTransaction(program, uses)).map(|outcome| outcome.has_succeeded)
+    };
+    shard.run(TreeCommand::CopyValues(vec![KeyRange::ALL])).unwrap();
+    for key in 0..18 {
+        shard.run(TreeCommand::Transaction(vec![put(&[key], value)])).unwrap();
+    }
+    assert!(shard.scratch.values().map(Vec::len).sum::<usize>() <= 16 << 20);
+    assert_eq!(exceeds(&mut shard, 15, 0), Err(TreeRefusal::Changed), "only its first part fits");
+    for key in [0, 17] {
+        shard.advance(5_000);
+        shard.run(TreeCommand::CopyValues(vec![KeyRange::ALL])).unwrap();
+        shard.run(TreeCommand::Transaction(vec![put(&[key], value)])).unwrap();
+        let results = [PART_BYTES, value.len() - 1, value.len()].map(|bytes| exceeds(&mut shard, key, bytes));
+        assert_eq!(results, [true, true, false].map(Ok));
+    }
+    shard.advance(10_000);
+    assert!(shard.scratch.is_empty());
 }

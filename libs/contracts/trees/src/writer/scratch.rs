@@ -2,7 +2,7 @@
 //! that dies leaves nothing behind.
 
 use super::{ScratchName, Timer, TreeWriter};
-use crate::PART_BYTES;
+use crate::limits::STAGED_PARTS_MAX;
 use crate::outcome::TreeOutcome;
 use crate::store::TreeStore;
 
@@ -25,13 +25,14 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         TreeOutcome { revision: self.state.revision, has_succeeded: true, amount: 0 }
     }
 
-    /// `None` if a part is missing.
+    /// Removes the whole upload, and joins its first `parts`. `None` if one of those is missing.
     pub(super) fn take_staged(&mut self, upload: u128, parts: u8) -> Option<Vec<u8>> {
-        let mut bytes = Vec::with_capacity(usize::from(parts) * PART_BYTES);
-        for name in (0..parts).map(|part| ScratchName::StagedPart(upload, part)) {
-            bytes.extend_from_slice(self.scratch(name)?);
-            self.set_scratch(name, None, 0);
+        let staged: Option<Vec<&[u8]>> =
+            (0..parts).map(|part| self.scratch(ScratchName::StagedPart(upload, part))).collect();
+        let bytes = staged.map(|staged| staged.concat());
+        for part in 0..STAGED_PARTS_MAX {
+            self.set_scratch(ScratchName::StagedPart(upload, part), None, 0);
         }
-        Some(bytes)
+        bytes
     }
 }

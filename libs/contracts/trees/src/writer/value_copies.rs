@@ -17,6 +17,12 @@ const COPY_TTL_MS: u64 = 10_000;
 /// The most ranges of several keys whose values are copied. Each put passes them.
 const COPIED_RANGES_MAX: usize = 64;
 
+/// The most memory for a tree's copies, which cannot move to disk. A comparison that lacks a copy is repeated.
+const COPIED_BYTES_MAX: u64 = 16 << 20;
+
+/// What a copy and its timer take beside the value, and the key, which they hold three times.
+const COPY_OVERHEAD_BYTES: usize = 256;
+
 impl<S: TreeStore> TreeWriter<'_, S> {
     pub(super) fn start_copying(&mut self, ranges: &[KeyRange<&[u8]>]) {
         self.set_scratch(ScratchName::AnyCopied, Some(&[]), COPY_TTL_MS);
@@ -45,9 +51,22 @@ impl<S: TreeStore> TreeWriter<'_, S> {
             let stamp = self.copy_stamp(HistoryPosition { revision: self.state.revision + 1, step });
             for (bytes, part) in value.chunks(PART_BYTES).zip(0..) {
                 let copy = [&stamp[..], bytes].concat();
-                self.set_scratch(ScratchName::ValueCopy(key, part), Some(&copy), COPY_TTL_MS);
+                self.set_copy(key, part, Some(&copy));
             }
         }
+    }
+
+    /// Removes a part of a copy, or writes it if there is room.
+    pub(super) fn set_copy(&mut self, key: &[u8], part: u8, copy: Option<&[u8]>) {
+        let name = ScratchName::ValueCopy(key, part);
+        let size = |copy: &[u8]| (COPY_OVERHEAD_BYTES + 3 * key.len() + copy.len()) as u64;
+        let total = self.scratch(ScratchName::CopiedBytes).and_then(|total| proto::decode::<u64>(total).ok());
+        let others = total.unwrap_or(0).saturating_sub(self.scratch(name).map_or(0, size));
+        let copy = copy.filter(|copy| others.saturating_add(size(copy)) <= COPIED_BYTES_MAX);
+        let total = others + copy.map_or(0, size);
+        let encoded = (total > 0).then(|| proto::encode(&total));
+        self.set_scratch(name, copy, COPY_TTL_MS);
+        self.set_scratch(ScratchName::CopiedBytes, encoded.as_deref(), COPY_TTL_MS);
     }
 
     /// Returns whether its first condition held.
@@ -69,7 +88,7 @@ impl<S: TreeStore> TreeWriter<'_, S> {
                 (Some(&mut Instruction::Put { key, .. }), None)
                     if self.reader().current(key).is_some_and(|current| current.modified > since) =>
                 {
-                    let kept = self.copied_value(key).ok_or(TreeRefusal::Changed)?;
+                    let kept = self.copied_parts(key).ok_or(TreeRefusal::Changed)?.concat();
                     kept_bytes += kept.len();
                     kept_values.push((instruction, kept));
                     // A small command must not write more than a large one could.
@@ -95,7 +114,8 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         for version in self.reader().current_keys(range) {
             let key = version.key();
             let holds = if version.position().revision > since {
-                self.copied_value(&key).map(|value| relation.holds_for(value[..].cmp(operand)))
+                self.copied_parts(&key)
+                    .map(|parts| relation.holds_for(parts.into_iter().cmp(operand.chunks(PART_BYTES))))
             } else if has_more_failures && failing_keys.last().is_none_or(|last| **last < *key) {
                 None
             } else {
@@ -110,16 +130,11 @@ impl<S: TreeStore> TreeWriter<'_, S> {
     }
 
     /// The current value of a key that exists, if it has a copy.
-    fn copied_value(&self, key: &[u8]) -> Option<Vec<u8>> {
+    fn copied_parts(&self, key: &[u8]) -> Option<Vec<&[u8]>> {
         let (version, record) = self.reader().versions_of(key, HistoryPosition::LATEST).next()?;
-        let (stamp, mut value) =
-            (self.copy_stamp(version.position()), Vec::with_capacity(record.value_bytes));
-        for part in (0..u8::MAX).take(record.value_bytes.div_ceil(PART_BYTES)) {
-            value.extend_from_slice(
-                self.scratch(ScratchName::ValueCopy(key, part))?.strip_prefix(&stamp[..])?,
-            );
-        }
-        Some(value)
+        let stamp = self.copy_stamp(version.position());
+        let parts = (0..u8::MAX).take(record.value_bytes.div_ceil(PART_BYTES));
+        parts.map(|part| self.scratch(ScratchName::ValueCopy(key, part))?.strip_prefix(&stamp[..])).collect()
     }
 
     fn copied_ranges(&self) -> Vec<KeyRange<&[u8]>> {
