@@ -23,7 +23,7 @@ pub struct FormField {
 
 #[derive(Clone, Debug)]
 enum InputControl {
-    Line,
+    Line { is_masked: bool },
     Lines { shows_diff: bool },
     Select(Vec<(String, String)>),
     Checkbox,
@@ -36,7 +36,7 @@ impl FormField {
         Self {
             name,
             label,
-            control: InputControl::Line,
+            control: InputControl::Line { is_masked: false },
             value: String::new(),
             hint: None,
             is_required: false,
@@ -46,6 +46,11 @@ impl FormField {
             item_pattern: None,
             condition: None,
         }
+    }
+
+    /// One line that the browser masks.
+    pub fn password(name: &'static str, label: &'static str) -> Self {
+        Self { control: InputControl::Line { is_masked: true }, ..Self::text(name, label) }
     }
 
     /// Several lines of text.
@@ -183,9 +188,10 @@ impl Render for FormField {
                 data-pattern=[self.item_pattern] data-condition=[self.condition] {
                 label for=(id) { (self.label) }
                 @match &self.control {
-                    InputControl::Line => {
+                    InputControl::Line { is_masked } => {
                         input id=(id) name=(self.name) value=(self.value) required[self.is_required] aria-describedby=[&hint_id]
-                            autocomplete="off" autocapitalize="off" spellcheck="false";
+                            type=[is_masked.then_some("password")] autocomplete=(if *is_masked { "new-password" } else { "off" })
+                            autocapitalize="off" spellcheck="false";
                     }
                     InputControl::Lines { shows_diff } => {
                         // HTML drops a textarea's first line feed.

@@ -161,7 +161,7 @@ fn add_zookeeper_logins(action: ActionForm, parent: &str) -> ActionForm {
             FormField::checkbox("login", "Accept a ZooKeeper password").flag("--zookeeper-login-from FILE"),
         )
         .field(place(FormField::text("user", "User"), "login", "zookeeper/id"))
-        .field(place(FormField::text("password", "Password"), "login", "zookeeper/secret"))
+        .field(place(FormField::password("password", "Password"), "login", "zookeeper/secret"))
         .field(FormField::checkbox("origins", "Accept ZooKeeper clients by certificate or network"))
         .field(place(subjects, "origins", "zookeeper_subjects").lines().flag("--zookeeper-subject"))
         .field(place(networks, "origins", "zookeeper_networks").list().flag("--zookeeper-network"))
