@@ -86,10 +86,10 @@ impl LoginProtocol {
         // These characters delimit the id in a signed request.
         let fits_signature = |byte: u8| byte.is_ascii_graphic() && !b"/:,=".contains(&byte);
         let why = if self == Self::ZooKeeperSubject {
-            if id.contains('=') && id.len() <= SUBJECT_BYTES_MAX && !id.contains(char::is_control) {
+            if is_rfc_2253_name(id) && id.len() <= SUBJECT_BYTES_MAX && !id.contains(char::is_control) {
                 return Ok(());
             }
-            "a subject is a distinguished name of up to 512 bytes, such as CN=app,O=Shop"
+            "a subject is a distinguished name of up to 512 bytes, without spaces around its commas and equals signs, such as CN=app,O=Shop"
         } else if self == Self::ZooKeeperNetwork {
             // Lookups and the check for duplicates compare the text.
             if id.parse::<IpNet>().is_ok_and(|network| network.trunc().to_string() == id) {
@@ -149,6 +149,13 @@ impl SealedLogin {
     }
 }
 
+/// Subjects are compared as text, so the forms that `keytool` and `openssl` print would match no certificate.
+fn is_rfc_2253_name(name: &str) -> bool {
+    let is_type = |kind: &str| kind.bytes().all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'.'));
+    let plain = name.replace(r"\\", "").replace(r"\,", "");
+    plain.split(',').all(|part| part.split_once('=').is_some_and(|(kind, _)| is_type(kind)))
+}
+
 fn cipher(key: &SigningKey) -> RandomizedNonceKey {
     RandomizedNonceKey::new(&AES_256_GCM, &key.derive_sealing_key()).expect("AES-256 takes a key of 32 bytes")
 }
@@ -186,6 +193,8 @@ mod tests {
         for (protocol, good, bad) in [
             (LoginProtocol::ZooKeeper, "app", "a:b"),
             (LoginProtocol::ZooKeeperSubject, "CN=app", "app"),
+            (LoginProtocol::ZooKeeperSubject, r"CN=app,O=Shop\, Inc", "CN=app, O=Shop"),
+            (LoginProtocol::ZooKeeperSubject, "2.5.4.5=#130137,CN=app", "CN = app"),
             (LoginProtocol::ZooKeeperNetwork, "10.0.1.0/24", "10.0.1.5/24"),
         ] {
             assert!(
