@@ -15,4 +15,4 @@ mod sync;
 
 pub(crate) use copies::{TOKEN_COPY_SERVICE, TokenCopies, TokenCopy};
 pub(crate) use loaded::LoadedTokens;
-pub(crate) use sync::TokenSyncTask;
+pub(crate) use sync::{TokenSyncTask, serve_token_reads};

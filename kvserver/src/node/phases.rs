@@ -22,7 +22,7 @@ use crate::startup::level;
 use crate::startup::probation;
 use crate::startup::stored_map::MapPersister;
 use crate::startup::voter_readiness::VoterRecoveryReadinessGate;
-use crate::tokens::{LoadedTokens, TokenSyncTask};
+use crate::tokens::{LoadedTokens, TokenSyncTask, serve_token_reads};
 use access::TokenMode;
 use common::task::SpawnBoxed;
 use kvserver_http::TokenStore;
@@ -208,7 +208,9 @@ impl NodeStartup {
         let server =
             http::Server::bind_with_services(&*clients, address, http, frontend.clone(), extras).await?;
         frontend.leadership.client_bytes.get_or_init(|| server.sent_bytes_reader());
-        if authenticator.mode() != TokenMode::Off {
+        if authenticator.mode() == TokenMode::Off {
+            tasks.spawn_boxed(serve_token_reads(store));
+        } else {
             let (controller, loaded) = (frontend.controller.clone(), frontend.loaded_tokens.clone());
             tasks.spawn_boxed(
                 TokenSyncTask { store, authenticator, first, controller, loaded }.run(disk.clone()),

@@ -9,7 +9,7 @@ use access::{
 use bytes::Bytes;
 use kvserver_http::{TOKEN_KEY_PREFIX, TokenStore};
 use proto::request::Request;
-use proto::{Error, FormatLevel};
+use proto::{Code, Error, FormatLevel};
 use raftstore::{Disk, sleep_aligned};
 use shardctrler::ControllerHandle;
 use std::convert::Infallible;
@@ -294,6 +294,30 @@ impl TokenSyncTask {
             sleep(PAUSE).await;
         }
     }
+}
+
+/// Runs in place of [`TokenSyncTask`] while tokens are off. It reads only on request, and writes nothing.
+pub(crate) async fn serve_token_reads(store: TokenStore) {
+    loop {
+        let requests = store.authenticator.next_read_requests().await;
+        let result = read_tokens(&store).await;
+        for request in requests {
+            // Its connection may have ended.
+            drop(request.send(result.clone()));
+        }
+    }
+}
+
+async fn read_tokens(store: &TokenStore) -> Result<Arc<Authenticator>, Error> {
+    let records = match store.list(request_deadline()).await {
+        Err(error) if error.code == Code::UnknownSpace => Vec::new(),
+        records => records?,
+    };
+    let secret = store.read_secret(request_deadline()).await?;
+    let tokens = Authenticator::new(TokenMode::Required, None);
+    tokens.learn_stored(records, store.majority_wall_clock_ms());
+    tokens.learn_signing_key(secret.map(SigningKey::new));
+    Ok(Arc::new(tokens))
 }
 
 /// Waits for a token change, at most until `until`.

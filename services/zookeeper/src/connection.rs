@@ -24,7 +24,7 @@ use access::MemoryAccount;
 use futures_util::FutureExt;
 use pipeline::{BURST_GAP, is_batchable};
 use read_kinds::{is_linearizable, is_read};
-use service_host::{Connection, ConnectionAuth, Failure};
+use service_host::{Connection, ConnectionAuth, Failure, PermissionTarget, Right};
 use set_watches::WatchRestorer;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -94,13 +94,13 @@ pub(crate) async fn serve(
     let (id, statistics) = endpoint.statistics.connections.add(peer);
     scopeguard::defer! { endpoint.statistics.connections.remove(id); }
     let mut socket = FramedSocket::new(connection, &endpoint.request_memory, &statistics);
-    let Some(session) = Box::pin(shake_hands(&endpoint, &mut socket, auth.is_good())).await? else {
+    let Some(session) = Box::pin(shake_hands(&endpoint, &mut socket, &auth)).await? else {
         return Ok(());
     };
     let mut client = ClientConnection {
         endpoint: &endpoint,
+        proof: proof.filter(|_| auth.is_good()),
         auth,
-        proof,
         credentials,
         watches: WatchSet::new(&endpoint, peer, &session),
         link: SessionLink::new(socket, session, &endpoint.tree),
@@ -120,7 +120,7 @@ pub(crate) async fn serve(
 async fn shake_hands(
     endpoint: &ZooKeeperEndpoint,
     socket: &mut FramedSocket<'_>,
-    is_admitted: bool,
+    auth: &ConnectionAuth,
 ) -> Result<Option<Session>, Failure> {
     let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
     let request = loop {
@@ -131,12 +131,20 @@ async fn shake_hands(
         }
     };
     let mut session = Session::negotiate(endpoint, &request, socket.statistics.peer).await?;
+    // Only a writer can have created ephemerals. A revoked one must not keep them because its network or certificate may read.
+    if auth.is_good()
+        && auth.caller().may(Right::Write, PermissionTarget::Service(endpoint.host.name())).is_err()
+        && let Some(claimed) = session.as_ref().filter(|it| it.is_only_claimed())
+        && claimed.has_ephemerals(&endpoint.tree).await?
+    {
+        auth.log_out();
+    }
     // A client that has given up on this node may hold its session elsewhere by now.
     if request.session != 0 && socket.fill().now_or_never().transpose()? == Some(false) {
         return Ok(None);
     }
     match &mut session {
-        Some(session) if is_admitted => session.keep_alive(&endpoint.tree, socket).await?,
+        Some(session) if auth.is_good() => session.keep_alive(&endpoint.tree, socket).await?,
         Some(session) => session.renew_if_claimed(endpoint, socket).await?,
         None => {}
     }

@@ -8,6 +8,7 @@ mod server_report;
 
 use crate::endpoint::ZooKeeperEndpoint;
 use crate::settings::{PUBLIC_WORDS, PublicWords, WORDS};
+use access::TokenMode;
 use server_report::{ServerReport, VERSION, version_line};
 use service_host::{Caller, Connection, ConnectionAuth, Failure, PermissionTarget, Right};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -49,7 +50,7 @@ pub(crate) async fn answer(
 
 fn check_access(endpoint: &ZooKeeperEndpoint, auth: &ConnectionAuth, word: &str) -> Result<(), &'static str> {
     // A public port admits clients as anybody, but ACLs still apply to them.
-    let is_trusted = !auth.is_asked() || auth.caller() != Caller::Anybody;
+    let is_trusted = auth.authenticator().mode() != TokenMode::Required || auth.caller() != Caller::Anybody;
     let may =
         |right, service| is_trusted && auth.caller().may(right, PermissionTarget::Service(service)).is_ok();
     match word {

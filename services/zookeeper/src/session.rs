@@ -105,6 +105,11 @@ impl Session {
         matches!(self.ownership, SessionOwnership::Claimed { .. })
     }
 
+    pub(crate) async fn has_ephemerals(&self, tree: &Tree) -> Result<bool, TreeError> {
+        // The lease also has the session's own key.
+        Ok(tree.lease_keys_from(self.id, &[], 2).await?.len() > 1)
+    }
+
     /// It matches nothing until the session is held.
     pub(crate) fn ticket(&self) -> SessionTicket {
         SessionTicket {

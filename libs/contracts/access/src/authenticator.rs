@@ -21,10 +21,13 @@ use crate::token_role::AssignableTokenRole;
 use proto::{Code, Error, ErrorReason};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 /// The most audit events that can wait to be stored.
 const AUDIT_QUEUE_LENGTH_MAX: usize = 1_024;
+
+/// Takes an authenticator that has just read the cluster's tokens and its signing key.
+type StoredTokensSender = oneshot::Sender<Result<Arc<Authenticator>, Error>>;
 
 /// Whether callers need a token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -72,6 +75,9 @@ pub struct Authenticator {
     audit_receiver: Mutex<Option<mpsc::Receiver<AdminAuditEvent>>>,
     audited_spaces: Arc<AuditedSpaces>,
     rate_limiter: ClusterRateLimiter,
+    /// One for each connection that waits for a read of the tokens.
+    read_requests: Mutex<Vec<StoredTokensSender>>,
+    read_requested: Notify,
 }
 
 /// What this node knows of the cluster's signing key.
@@ -167,6 +173,8 @@ impl Authenticator {
             audit_receiver: Mutex::new(Some(written)),
             audited_spaces: Arc::default(),
             rate_limiter: ClusterRateLimiter::default(),
+            read_requests: Mutex::default(),
+            read_requested: Notify::new(),
         }
     }
 

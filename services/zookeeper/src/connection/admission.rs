@@ -141,7 +141,7 @@ impl ClientConnection<'_> {
         nonce: &mut Option<String>,
     ) -> Result<(), Failure> {
         let reply = match nonce.take() {
-            Some(nonce) => self.verify_sasl(message, &nonce)?,
+            Some(nonce) => self.verify_sasl(message, &nonce).await?,
             None => Some(sasl::challenge(nonce.insert(format!("{:032x}", rand::random::<u128>())))),
         };
         if self.auth.is_good() {
@@ -152,15 +152,17 @@ impl ClientConnection<'_> {
         reply.map(drop).ok_or_else(|| refuse(&self.endpoint.host, WRONG_SASL_LOGIN, self.peer))
     }
 
-    /// The server's last message, if the client is admitted.
-    fn verify_sasl(&mut self, message: &[u8], nonce: &str) -> Result<Option<String>, Failure> {
+    /// The server's last message, if the client is admitted. While tokens are off, a login gives only its identity.
+    async fn verify_sasl(&mut self, message: &[u8], nonce: &str) -> Result<Option<String>, Failure> {
         let Some(response) = DigestMd5Response::parse(message, nonce) else { return Ok(None) };
+        let stored = self.auth.authenticator().read_tokens_if_off().await?;
+        let tokens = stored.as_deref().unwrap_or(self.auth.authenticator());
         let (user, proves) = (response.user(), |password: &[u8]| response.verify(password).is_some());
-        let Some((_, password)) = self.auth.authenticator().identify_zookeeper_user(user, &proves)? else {
+        let Some((_, password)) = tokens.identify_zookeeper_user(user, &proves)? else {
             return Ok(None);
         };
         let reply = response.verify(&password);
-        if !self.admit(LoginProof::Password { user: user.to_owned(), password })? {
+        if self.auth.is_asked() && !self.admit(LoginProof::Password { user: user.to_owned(), password })? {
             return Ok(None);
         }
         self.credentials.sasl = Some(user.to_owned());

@@ -39,9 +39,9 @@ pub(super) fn describe_missing_logins(
                 ),
                 _ => format!("--zookeeper-subject '{}'`", name.replace('\'', r"'\''")),
             };
-            notes.insert(format!(
-                "{scheme}:{name} is in ACLs and {state}; where tokens are required, run `{CREATE} {flag}"
-            ));
+            // SASL needs the password while tokens are off, too.
+            let condition = if scheme == "sasl" { "" } else { "where tokens are required, " };
+            notes.insert(format!("{scheme}:{name} is in ACLs and {state}; {condition}run `{CREATE} {flag}"));
         }
     }
     let rest = (notes.len() > NOTES_MAX).then(|| format!("and {} more identities", notes.len() - NOTES_MAX));

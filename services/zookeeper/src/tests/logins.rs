@@ -9,7 +9,7 @@ use embedded_node::zookeeper::*;
 use embedded_node::{EmbeddedNode, EmbeddedNodeOptions};
 use serde_json::{Value, json};
 use sha1::{Digest, Sha1};
-use test_support::{eventually, in_time};
+use test_support::{eventually, in_time, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use trees::znodes::{SessionTicket, ZnodeCommand, session_key};
@@ -17,9 +17,8 @@ use zookeeper_wire::create_mode::{EPHEMERAL, PERSISTENT};
 use zookeeper_wire::{AclEntry, ErrorCode, Request, Response, ZooKeeperClient, write_frame};
 
 /// Returns a node and its token `app`, which has the login `ada:one` and the subject `CN=spark`.
-async fn start() -> (EmbeddedNode, String) {
-    let options =
-        EmbeddedNodeOptions { requires_tokens: true, has_tls: true, ..EmbeddedNodeOptions::default() };
+async fn start(requires_tokens: bool) -> (EmbeddedNode, String) {
+    let options = EmbeddedNodeOptions { requires_tokens, has_tls: true, ..EmbeddedNodeOptions::default() };
     let node = EmbeddedNode::start(Box::new(crate::service()), options).await;
     let logins = json!({"zookeeper": {"id": "ada", "secret": "one"}, "zookeeper_subjects": ["CN=spark"]});
     let token = issue(
@@ -70,7 +69,7 @@ fn encode_sasl(message: &str, output: &mut BytesMut) {
 /// A chosen digest and `USER:TOKEN` keep their znodes through rotations, and no other token gets them.
 #[tokio::test(flavor = "multi_thread")]
 async fn digests_survive_rotations() {
-    let (node, mut token) = start().await;
+    let (node, mut token) = start(true).await;
     let mut client = log_in(&node, "ada:one").await;
     for (path, user, password) in [("/imported", "ada", "one"), ("/released", "bob", token.as_str())] {
         let id = format!("{user}:{}", STANDARD.encode(Sha1::digest(format!("{user}:{password}"))));
@@ -95,7 +94,17 @@ async fn digests_survive_rotations() {
 /// The right password gives the identity `sasl`, which a digest of the same user does not.
 #[tokio::test(flavor = "multi_thread")]
 async fn sasl_admits_a_chosen_login() {
-    let (node, _) = start().await;
+    check_sasl(true).await;
+}
+
+/// An imported `sasl` ACL has its user on a cluster without tokens too.
+#[tokio::test(flavor = "multi_thread")]
+async fn sasl_works_while_tokens_are_off() {
+    check_sasl(false).await;
+}
+
+async fn check_sasl(requires_tokens: bool) {
+    let (node, _) = start(requires_tokens).await;
     let mut creator = log_in(&node, "ada:one").await;
     creator.succeed(create_for("/a", "sasl", "ada")).await;
     assert_eq!(creator.result(get("/a", false)).await, Err(ErrorCode::NO_AUTH));
@@ -121,7 +130,7 @@ async fn sasl_admits_a_chosen_login() {
 /// A chosen subject or network admits a client that sends nothing, with its token's rights.
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_and_networks_admit_clients() {
-    let (node, _) = start().await;
+    let (node, _) = start(true).await;
     let call = async |name: &str, request: Request| {
         let stream = node.connect_tls(Some(name)).await;
         let mut client = ZooKeeperClient::connect(stream, &new_session(SESSION_TIMEOUT_MS)).await.unwrap();
@@ -155,7 +164,7 @@ async fn certificates_and_networks_admit_clients() {
 /// Requests ahead of a token are answered in order, also large ones.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_may_follow_requests() {
-    let (node, token) = start().await;
+    let (node, token) = start(true).await;
     let first = log_in(&node, "ada:one").await;
     let mut client = ZooKeeperConnection::connect(&node.address, &first.resumption(0)).await;
     for request in [create("/a", vec![0; 100_000], EPHEMERAL), get("/a", false), auth("token", &token)] {
@@ -169,7 +178,7 @@ async fn a_token_may_follow_requests() {
 /// A revoked session ends although handshakes at other nodes renew it. One that a valid token has resumed goes on.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_revoked_sessions_are_closed() {
-    let (node, _) = start().await;
+    let (node, _) = start(true).await;
     let open = async || {
         let mut client = ZooKeeperConnection::connect(&node.address, &new_session(4_000)).await;
         client.succeed(auth("digest", "ada:one")).await;
@@ -193,6 +202,58 @@ async fn only_revoked_sessions_are_closed() {
         let has_ended = is_ended(revoked.session.session).await;
         assert!(!is_ended(resumed.session.session).await);
         has_ended.then_some(())
+    })
+    .await;
+}
+
+/// A token that replaces a revoked one of its name has that one's znodes, for the same user only. The old secret has none.
+#[tokio::test(flavor = "multi_thread")]
+async fn digests_belong_to_a_name_and_a_user() {
+    let (node, old) = start(true).await;
+    log_in(&node, &format!("bob:{old}")).await.succeed(create_for("/a", "auth", "")).await;
+    assert_eq!(node.http("DELETE /v1/tokens/app", "").await.0, 204);
+    let new = issue(&node, "", json!({"name": "app", "role": "write"})).await;
+    log_in(&node, &format!("bob:{new}")).await.succeed(get("/a", false)).await;
+    let mut other = log_in(&node, &format!("eve:{new}")).await;
+    assert_eq!(other.result(get("/a", false)).await, Err(ErrorCode::NO_AUTH));
+    assert_eq!(other.result(auth("digest", &format!("bob:{old}"))).await, Err(ErrorCode::AUTH_FAILED));
+}
+
+/// A network that may only read resumes a reader's session. A session with locks needs its own login.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_network_of_readers_keeps_no_locks() {
+    let (node, _) = start(true).await;
+    let logins = json!({"zookeeper_networks": ["127.0.0.0/8"]});
+    issue(&node, "", json!({"name": "near", "role": "read", "logins": logins})).await;
+    let reader = node.open_session().await;
+    ZooKeeperConnection::connect(&node.address, &reader.resumption(0)).await.succeed(sync()).await;
+    let mut holder = log_in(&node, "ada:one").await;
+    holder.succeed(create("/lock", "", EPHEMERAL)).await;
+    let resume = async || {
+        let mut client = ZooKeeperConnection::connect(&node.address, &holder.resumption(0)).await;
+        client.succeed(auth("digest", "ada:one")).await;
+        client.result(sync()).await
+    };
+    resume().await.unwrap();
+    assert_eq!(node.http("DELETE /v1/tokens/app", "").await.0, 204);
+    assert_eq!(resume().await, Err(ErrorCode::AUTH_REQUIRED));
+}
+
+/// A session ends although no living node knows its login, and its client keeps reconnecting without one.
+#[tokio::test(flavor = "multi_thread")]
+async fn handshakes_do_not_keep_the_session_of_a_dead_node() {
+    let (node, _) = start(true).await;
+    let resumption = node.open_session().await.resumption(0);
+    let opening = ZnodeCommand::OpenSession {
+        session: resumption.session,
+        password_hash: Sha1::digest(&resumption.password).into(),
+        timeout_ms: 500,
+        ttl_ms: 1_500,
+    };
+    node.tree().execute(&TreeCommand::Znodes(opening)).await.unwrap();
+    until("the session has expired", async || {
+        let connected = ZooKeeperConnection::try_connect(&node.address, &resumption).await;
+        connected.is_ok_and(|it| it.session.timeout_ms == 0)
     })
     .await;
 }

@@ -3,7 +3,10 @@
 //! An id may have several secrets, as during a rotation. The proof decides among them. The newest comes first, so that a
 //! connection outlives the old secret if the login was chosen again for the new one.
 
-use super::{Authenticator, SigningKeyState, TokenHolderWithExpiry, TokenMode, tokens_not_loaded_error};
+use super::{
+    Authenticator, SigningKeyState, StoredTokensSender, TokenHolderWithExpiry, TokenMode,
+    tokens_not_loaded_error,
+};
 use crate::caller::Caller;
 use crate::login::LoginProtocol;
 use crate::s3_key::token_name_of;
@@ -13,8 +16,9 @@ use common::hex;
 use ipnet::IpNet;
 use proto::{Code, Error};
 use std::net::IpAddr;
-use std::sync::PoisonError;
+use std::sync::{Arc, PoisonError};
 use subtle::ConstantTimeEq;
+use tokio::sync::oneshot;
 
 /// Neither message repeats the user name, because users put secrets there by mistake.
 const WRONG_LOGIN: &str = "the user name or password is wrong, or its token was revoked or rotated: use a token's name \
@@ -101,6 +105,29 @@ impl Authenticator {
                 self.find_login_owner(LoginProtocol::ZooKeeperNetwork, &it.to_string()).transpose()
             })
             .transpose()
+    }
+
+    /// While tokens are off, this authenticator holds none, and the result is another that has just read them. It serves an
+    /// exchange that the server cannot finish without the password.
+    ///
+    /// # Errors
+    /// Those of the read.
+    #[doc(hidden)]
+    pub async fn read_tokens_if_off(&self) -> Result<Option<Arc<Self>>, Error> {
+        if self.mode != TokenMode::Off {
+            return Ok(None);
+        }
+        let (sender, receiver) = oneshot::channel();
+        self.read_requests.lock().unwrap_or_else(PoisonError::into_inner).push(sender);
+        self.read_requested.notify_one();
+        receiver.await.map_err(|_| tokens_not_loaded_error())?.map(Some)
+    }
+
+    /// Waits for calls of [`read_tokens_if_off`](Self::read_tokens_if_off), which can share one read.
+    #[doc(hidden)]
+    pub async fn next_read_requests(&self) -> Vec<StoredTokensSender> {
+        self.read_requested.notified().await;
+        std::mem::take(&mut *self.read_requests.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn find_login_owner(&self, protocol: LoginProtocol, id: &str) -> Result<Option<Caller>, Error> {
