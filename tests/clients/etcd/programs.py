@@ -1,5 +1,6 @@
 """Runs etcd's clients against the etcd endpoint, each part on a new cluster: programs.py FLOTILLA WORK_FOLDER [PART...]"""
 
+import base64
 import json
 import os
 import re
@@ -7,10 +8,20 @@ import subprocess
 import sys
 from pathlib import Path
 
+import grpc
 import harness
+from etcd3 import etcdrpc
 from harness import security
 from postgres import fail_over
-from servers import PATH, endpoints_of, etcdctl, etcdctl_command, start_etcd, start_flotilla
+from servers import (
+    PATH,
+    endpoints_of,
+    etcdctl,
+    etcdctl_command,
+    start_etcd,
+    start_flotilla,
+    start_flotilla_without_tokens,
+)
 
 BINARY, WORK = (Path(argument).resolve() for argument in sys.argv[1:3])
 CONDA = WORK / "kubernetes/bin"
@@ -61,7 +72,6 @@ def check_etcdctl():
         assert etcdctl(nodes, "alarm", "list") == ""
         assert etcdctl(nodes, "defrag").count("Finished") == 3
         assert "flotilla backup" in etcdctl(nodes[:1], "snapshot", "save", str(cluster.folder / "db"), status=1)
-        assert "flotilla token" in etcdctl(nodes, "user", "list", status=1)
         if IS_FULL:
             print(*etcdctl(nodes, "check", "perf").splitlines()[-4:], sep="\n")
 
@@ -96,6 +106,66 @@ def check_credentials():
         for certificate in (stranger, certificate_flags(security.certificates(cluster.binary))):
             run(certificate, "put", "a", "3", "--command-timeout=1s", status=1)
         assert run(reader, "get", "a") == "a\n2\n"
+
+
+def create_users(endpoints: list[str], *login: str) -> None:
+    """The commands of docs/etcd-users.md."""
+    commands = ["user add root:secret", "role add shop", "role grant-permission shop --prefix readwrite /shop/"]
+    for command in [*commands, "user add shop:first", "user grant-role shop shop", "auth enable"]:
+        etcdctl(endpoints, *login, *command.split())
+
+
+def expect_only_shop(endpoints: list[str], *login: str) -> None:
+    etcdctl(endpoints, *login, "put", "/shop/a", "1")
+    assert etcdctl(endpoints, *login, "get", "--prefix", "/shop/") == "/shop/a\n1\n"
+    for command in ("put /bank/a 1", "get --prefix /", "user list"):
+        assert "permission denied" in etcdctl(endpoints, *login, *command.split(), status=1)
+
+
+def check_users() -> None:
+    """A user has the same range with a password and with a certificate, at every node. A token keeps its rights."""
+    with new_cluster() as cluster:
+        subprocess.run([BINARY, "cert", "client", cluster.folder, "shop", "unknown"], check=True, capture_output=True)
+        shop, unknown = (
+            ["--user=", f"--cert={cluster.folder}/clients/{name}.pem", f"--key={cluster.folder}/clients/{name}-key.pem"]
+            for name in ("shop", "unknown")
+        )
+        settings = ["services.etcd.client_authority=clients/authority.pem", "services.etcd.public_member_list=true"]
+        start_flotilla(cluster, settings, always_secure=True)
+        nodes, root = endpoints_of(cluster), "--user=root:secret"
+        etcdctl(nodes, *unknown, "put", "/bank/a", "1")
+        for login in ([], shop):
+            assert "permission denied" in etcdctl(nodes, *login, "role", "add", "own", status=1)
+        create_users(nodes[:1], f"--user=admin:{cluster.admin_token()}")
+        expect_only_shop(nodes[1:2], "--user=shop:first")
+        expect_only_shop(nodes[2:], *shop)
+        assert etcdctl(nodes, *shop, "lock", "/shop/lock", "echo", "held") == "held\n"
+        assert "permission denied" in etcdctl(nodes, *unknown, "get", "/shop/a", status=1)
+        assert etcdctl(nodes, "get", "/bank/a") == "/bank/a\n1\n"
+        harness.wait_for("all are members", lambda: etcdctl(nodes, "member", "list").count("started") == 3)
+        assert etcdctl(nodes[:1], root, "endpoint", "health", "--cluster").count("is healthy") == 3
+        etcdctl(nodes[:1], root, "user", "passwd", "shop", "--interactive=false", stdin="second\n")
+        assert "authentication failed" in etcdctl(nodes[1:], "--user=shop:first", "get", "/shop/a", status=1)
+        etcdctl(nodes[:1], root, "user", "revoke-role", "shop", "shop")
+        for login in (["--user=shop:second"], shop):
+            assert "permission denied" in etcdctl(nodes[1:], *login, "get", "/shop/a", status=1)
+        etcdctl(nodes, root, "auth", "disable")
+        assert "user name is empty" in etcdctl(nodes, "--user=", "get", "/shop/a", status=1)
+
+
+def check_address_list() -> None:
+    """gRPC's C library sends a list of addresses as the authority, and moves to the second when the first dies."""
+    with new_cluster() as cluster:
+        # With TLS it needs one name for the certificate, and sends that instead.
+        start_flotilla_without_tokens(cluster)
+        target = f"ipv4:///{cluster.address('etcd', 1)},{cluster.address('etcd', 2)}"
+        with grpc.insecure_channel(target, [("grpc.enable_http_proxy", 0)]) as channel:
+            store, read = etcdrpc.KVStub(channel), etcdrpc.RangeRequest(key=b"a")
+            # Later calls take the authority from HPACK's table.
+            for _ in range(3):
+                store.Put(etcdrpc.PutRequest(key=b"a"), timeout=harness.TIMEOUT_S)
+            cluster.nodes[1].stop()
+            assert harness.retry(lambda: store.Range(read, timeout=10), grpc.RpcError).kvs[0].version == 3
 
 
 def check_import():
@@ -135,6 +205,47 @@ def check_import():
         assert etcdctl(nodes, "get", "", "--from-key", "--keys-only").split() == ["c", "large"]
 
 
+def create_expiring_keys(source: str, count: int) -> None:
+    """One expires each second."""
+    for lease in range(1, count + 1):
+        key = base64.b64encode(b"/events/%d" % lease).decode()
+        for path, body in {
+            "lease/grant": {"ID": lease, "TTL": lease + 10},
+            "kv/put": {"key": key, "lease": lease},
+        }.items():
+            harness.fetch("POST", f"http://{source}/v3/{path}", json.dumps(body).encode())
+
+
+def check_import_of_users() -> None:
+    """An import names the passwords to set and a key that still changes, and switches while leases expire."""
+    with new_cluster() as cluster:
+        start_flotilla(cluster, always_secure=True)
+        source, nodes, root = [start_etcd(cluster, "--bcrypt-cost=4")], endpoints_of(cluster), "--user=root:secret"
+        create_expiring_keys(source[0], 300)
+        create_users(source)
+        etcdctl(source, root, "user", "add", "audit:first")
+        put = etcdctl_command(source, root, "put", "/forgotten/writer", "1")
+        writer = cluster.start("sh", "-c", 'while "$@"; do sleep 0.2; done', "writer", *put)
+        words = ["etcd", "import", source[0], "--source-user=root", "--switch-when-idle=5s"]
+        words += [f"--nodes={cluster.address('http')}", f"--token-file={cluster.token_file}"]
+        notes = cluster.folder / "notes"
+        with notes.open("w") as output:
+            importer = cluster.start(BINARY, *words, stderr=output, env=os.environ | {"ETCDCTL_PASSWORD": "secret"})
+        harness.wait_for(lambda: f"the key in {notes.read_text()}", lambda: "/forgotten/writer" in notes.read_text())
+        etcdctl(nodes, root, "user", "passwd", "shop", "--interactive=false", stdin="second\n")
+        harness.wait_for("leases expire", lambda: not etcdctl(source, root, "get", "/events/1"))
+        assert importer.popen.poll() is None, notes.read_text()
+        writer.stop()
+        assert importer.popen.wait(harness.TIMEOUT_S) == 0, notes.read_text()
+        lists = re.findall(r"user passwd.*: (.*)", notes.read_text())
+        assert (lists[0], lists[-1]) == ("audit, shop", "audit"), lists
+        assert 0 < len(etcdctl(nodes, root, "get", "--prefix", "/events/", "--keys-only").split()) < 300
+        for command in ("user list", "role list", "user get shop", "role get shop"):
+            assert etcdctl(nodes, root, *command.split()) == etcdctl(source, root, *command.split())
+        expect_only_shop(nodes, "--user=shop:second")
+        assert "authentication failed" in etcdctl(nodes, "--user=audit:first", "get", "/shop/a", status=1)
+
+
 def check_recipes():
     with new_cluster() as cluster:
         start_flotilla(cluster)
@@ -148,6 +259,16 @@ def check_differences():
             addresses = [f"http://{start_etcd(cluster)}", cluster.origin("etcd", 1 + seed % 3)]
             subprocess.run(
                 [WORK / "clientv3", "compare", *addresses, str(seed), "100" if IS_FULL else "30"], check=True
+            )
+
+
+def check_auth_differences() -> None:
+    for seed in range(1, 4 if IS_FULL else 2):
+        with new_cluster() as cluster:
+            start_flotilla_without_tokens(cluster)
+            addresses = [f"http://{start_etcd(cluster, '--bcrypt-cost=4')}", *endpoints_of(cluster)]
+            subprocess.run(
+                [WORK / "clientv3", "compare-auth", str(seed), "150" if IS_FULL else "15", *addresses], check=True
             )
 
 
@@ -228,7 +349,7 @@ def check_python_etcd3():
 PARTS = {name.removeprefix("check_"): part for name, part in globals().items() if name.startswith("check_")}
 
 if __name__ == "__main__":
-    # python-etcd3's tests take over a minute, and need the port 2379.
-    for name in sys.argv[3:] or [name for name in PARTS if IS_FULL or name != "python_etcd3"]:
+    # python-etcd3's tests take over a minute, and need the port 2379. The import waits for its reports.
+    for name in sys.argv[3:] or [name for name in PARTS if IS_FULL or name not in ("python_etcd3", "import_of_users")]:
         PARTS[name]()
         print(f"etcd: {name} passed", flush=True)

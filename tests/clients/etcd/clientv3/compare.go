@@ -4,6 +4,7 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"crypto/tls"
 	"encoding/json"
 	"fmt"
@@ -25,6 +26,7 @@ const requestsPerRound = 50
 type message = proto.Message
 
 type server struct {
+	ctx        context.Context
 	url        string
 	token      string
 	connection *grpc.ClientConn
@@ -45,7 +47,7 @@ func connect(url string) *server {
 		options = []grpc.DialOption{grpc.WithCredentialsBundle(bundle)}
 	}
 	connection := must(grpc.Dial(address, options...))
-	return &server{url, token, connection, openWatchStream(connection)}
+	return &server{ctx, url, token, connection, openWatchStream(connection)}
 }
 
 func compare(etcdURL, flotillaURL string, seed, rounds int) {
@@ -112,6 +114,38 @@ func route(request message) (string, string, message) {
 		return "Lease/LeaseKeepAlive", "lease/keepalive", &pb.LeaseKeepAliveResponse{}
 	case *pb.LeaseTimeToLiveRequest:
 		return "Lease/LeaseTimeToLive", "lease/timetolive", &pb.LeaseTimeToLiveResponse{}
+	case *pb.AuthenticateRequest:
+		return "Auth/Authenticate", "auth/authenticate", &pb.AuthenticateResponse{}
+	case *pb.AuthEnableRequest:
+		return "Auth/AuthEnable", "auth/enable", &pb.AuthEnableResponse{}
+	case *pb.AuthDisableRequest:
+		return "Auth/AuthDisable", "auth/disable", &pb.AuthDisableResponse{}
+	case *pb.AuthUserAddRequest:
+		return "Auth/UserAdd", "auth/user/add", &pb.AuthUserAddResponse{}
+	case *pb.AuthUserGetRequest:
+		return "Auth/UserGet", "auth/user/get", &pb.AuthUserGetResponse{}
+	case *pb.AuthUserListRequest:
+		return "Auth/UserList", "auth/user/list", &pb.AuthUserListResponse{}
+	case *pb.AuthUserDeleteRequest:
+		return "Auth/UserDelete", "auth/user/delete", &pb.AuthUserDeleteResponse{}
+	case *pb.AuthUserChangePasswordRequest:
+		return "Auth/UserChangePassword", "auth/user/changepw", &pb.AuthUserChangePasswordResponse{}
+	case *pb.AuthUserGrantRoleRequest:
+		return "Auth/UserGrantRole", "auth/user/grant", &pb.AuthUserGrantRoleResponse{}
+	case *pb.AuthUserRevokeRoleRequest:
+		return "Auth/UserRevokeRole", "auth/user/revoke", &pb.AuthUserRevokeRoleResponse{}
+	case *pb.AuthRoleAddRequest:
+		return "Auth/RoleAdd", "auth/role/add", &pb.AuthRoleAddResponse{}
+	case *pb.AuthRoleGetRequest:
+		return "Auth/RoleGet", "auth/role/get", &pb.AuthRoleGetResponse{}
+	case *pb.AuthRoleListRequest:
+		return "Auth/RoleList", "auth/role/list", &pb.AuthRoleListResponse{}
+	case *pb.AuthRoleDeleteRequest:
+		return "Auth/RoleDelete", "auth/role/delete", &pb.AuthRoleDeleteResponse{}
+	case *pb.AuthRoleGrantPermissionRequest:
+		return "Auth/RoleGrantPermission", "auth/role/grant", &pb.AuthRoleGrantPermissionResponse{}
+	case *pb.AuthRoleRevokePermissionRequest:
+		return "Auth/RoleRevokePermission", "auth/role/revoke", &pb.AuthRoleRevokePermissionResponse{}
 	default:
 		return "Lease/LeaseLeases", "lease/leases", &pb.LeaseLeasesResponse{}
 	}
@@ -140,7 +174,7 @@ func (s *server) send(request message, asJSON bool) map[string]any {
 		}
 		return normalize(body)
 	}
-	if err := s.connection.Invoke(ctx, "/etcdserverpb."+method, request, response); err != nil {
+	if err := s.connection.Invoke(s.ctx, "/etcdserverpb."+method, request, response); err != nil {
 		return map[string]any{"error": err.Error()}
 	}
 	return toMap(response)

@@ -2,6 +2,7 @@
 //
 //	clientv3 recipes URL...
 //	clientv3 compare ETCD_URL FLOTILLA_URL SEED ROUNDS
+//	clientv3 compare-auth SEED ROUNDS ETCD_URL FLOTILLA_URL...
 //
 // An https URL needs SSL_CERT_FILE and FLOTILLA_TOKEN.
 package main
@@ -23,6 +24,8 @@ func main() {
 		runRecipes(args[1:])
 	case len(args) == 5 && args[0] == "compare":
 		compare(args[1], args[2], must(strconv.Atoi(args[3])), must(strconv.Atoi(args[4])))
+	case len(args) > 4 && args[0] == "compare-auth":
+		compareAuth(must(strconv.Atoi(args[1])), must(strconv.Atoi(args[2])), args[3], args[4:])
 	default:
 		log.Fatal("the top of main.go has the usage")
 	}
