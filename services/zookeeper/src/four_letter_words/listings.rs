@@ -166,9 +166,14 @@ fn abbreviate(opcode: i32) -> &'static str {
         9 => "SYNC",
         11 => "PING",
         14 => "MULT",
+        17 => "CHKW",
+        18 => "REMW",
         22 => "MLTR",
         101 | 105 => "SETW",
+        103 => "GETE",
+        104 => "GETACN",
         106 => "ADDW",
+        107 => "HOMI",
         _ => "NA",
     }
 }
