@@ -20,6 +20,17 @@ impl Tree {
         lookups: &[KeyLookup<'_>],
         required: usize,
     ) -> Result<RangeResult, TreeError> {
+        self.look_up_within(lookups, required, usize::MAX).await
+    }
+
+    /// The same. Once the values exceed `value_bytes_max`, the remaining entries have only their lengths.
+    #[doc(hidden)]
+    pub async fn look_up_within(
+        &self,
+        lookups: &[KeyLookup<'_>],
+        required: usize,
+        value_bytes_max: usize,
+    ) -> Result<RangeResult, TreeError> {
         let first = next_lookups(lookups, None);
         let expected = |it: &KeyLookup<'_>| {
             it.key.len() + if it.has_value { EXPECTED_VALUE_BYTES } else { EXPECTED_KEY_BYTES }
@@ -28,12 +39,19 @@ impl Tree {
         let query = |lookups| TreeQuery { kind: QueryKind::Keys(lookups), has_values: false, cursor: None };
         let mut page = self.query_past(&query(first), bytes_max).await?;
         let (state, mut entries) = (page.state, Vec::with_capacity(page.rows.len()));
+        let mut value_bytes = 0;
         while page.state.incarnation == state.incarnation {
+            value_bytes += page.rows.iter().map(|row| row.entry.value.len()).sum::<usize>();
             entries.extend(page.rows.into_iter().map(|row| row.entry));
             if entries.len() >= required.min(lookups.len()) {
                 return Ok(RangeResult { state, count: entries.len() as u64, entries });
             }
-            let rest = next_lookups(&lookups[entries.len()..], Some(HistoryPosition::end_of(state.revision)));
+            let mut rest =
+                next_lookups(&lookups[entries.len()..], Some(HistoryPosition::end_of(state.revision)));
+            if value_bytes > value_bytes_max {
+                rest.truncate(required - entries.len());
+                rest.iter_mut().for_each(|lookup| lookup.has_value = false);
+            }
             page = self.query_past(&query(rest), PAGE_BYTES).await?;
         }
         Err(TreeRefusal::Compacted.into())

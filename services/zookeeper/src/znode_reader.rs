@@ -14,6 +14,9 @@ use zookeeper_wire::Stat;
 
 const OVERLOAD_PAUSE: Duration = Duration::from_millis(200);
 
+/// A read that has more data leaves out that of its further znodes, which a `multiRead` then streams.
+const DATA_BYTES_MAX: usize = 4 << 20;
+
 /// The tree at the time of a read, and each znode that was looked up.
 pub(crate) type ZnodeBatch = (TreeState, Vec<Option<StoredZnode>>);
 
@@ -34,7 +37,7 @@ pub(crate) struct ZnodeLookup<'a> {
 
 pub(crate) struct StoredZnode {
     pub(crate) znode: Znode,
-    /// Empty unless it was asked for.
+    /// Empty unless it was asked for, and within [`DATA_BYTES_MAX`].
     pub(crate) data: Bytes,
     pub(crate) data_bytes: usize,
 }
@@ -55,7 +58,7 @@ pub(crate) async fn read_znodes(
                 KeyLookup { key: directory, at, has_value: false },
             ]
         });
-    let read = tree.look_up(&Vec::from_iter(key_lookups), 2 * required).await?;
+    let read = tree.look_up_within(&Vec::from_iter(key_lookups), 2 * required, DATA_BYTES_MAX).await?;
     let znodes = read
         .entries
         .as_chunks()

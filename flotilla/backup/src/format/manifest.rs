@@ -198,7 +198,8 @@ impl BackupManifest {
     pub(crate) fn public_part(&self, header: EncryptionHeader) -> Self {
         let bulk = self.spaces.iter().filter(|space| names_blobs(&space.name));
         Self {
-            format: FORMAT_ENCRYPTED,
+            // Readers check only this part's format.
+            format: self.format.max(FORMAT_ENCRYPTED),
             spaces: bulk
                 .map(|space| SpaceJson { name: space.name.clone(), ..SpaceJson::default() })
                 .collect(),

@@ -5,6 +5,7 @@ use crate::messages::{PutRequest, RangeRequest, RangeResponse};
 use crate::settings::RequestSizeLimit;
 use embedded_node::etcd::number;
 use embedded_node::grpc::{connect, unary};
+use embedded_node::{EmbeddedNode, EmbeddedNodeOptions};
 use futures_util::future::join_all;
 use prost::Message;
 use serde_json::json;
@@ -38,4 +39,24 @@ async fn comparisons_of_a_busy_value_make_progress() {
         assert_eq!(replies.iter().filter(|reply| !reply["succeeded"].is_null()).count(), winners);
     }
     assert_eq!(number(&gateway.read_all().await["kvs"][0]["version"]), 66);
+}
+
+/// A small node's gateway takes long values, and gives them whole to watchers that keep up and to those that are behind.
+#[tokio::test(flavor = "multi_thread")]
+async fn watchers_get_long_values() {
+    let options = EmbeddedNodeOptions {
+        settings: &["request_bytes_max=2000000"],
+        memory_bytes_max: 256 << 20,
+        ..EmbeddedNodeOptions::default()
+    };
+    let node = EmbeddedNode::start(Box::new(crate::service()), options).await;
+    let (gateway, [old, new]) = (node.gateway(), ["old", "new"].map(|text| text.repeat(600_000)));
+    gateway.read_all().await;
+    let first = gateway.put("k", &old).await;
+    let mut early = gateway.watch(first + 1).await;
+    let last = gateway.put("k", &new).await;
+    let change = early.events_through(last).await.remove(0);
+    let history = gateway.watch(first).await.events_through(last).await;
+    assert!(history[0].value == change.previous && history[1] == change);
+    assert!([change.previous, change.value] == [Some(old), Some(new)]);
 }

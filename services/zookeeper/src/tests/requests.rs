@@ -1,6 +1,7 @@
 //! Pipelines, limits and bad input. `tests/e2e/zookeeper` compares the replies to well-formed requests with ZooKeeper's.
 
 use super::start;
+use crate::znode_reader::{ZnodeLookup, read_znodes};
 use bytes::BytesMut;
 use client::tree::TreeCommand;
 use embedded_node::zookeeper::*;
@@ -224,9 +225,18 @@ async fn a_multi_read_is_atomic() {
 /// A raised limit takes long data, also in a `multi`, and returns it whole.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_request_size_is_a_setting() {
-    let ((_node, mut client), long) =
-        (start(&["message_bytes_max=6000000"]).await, "abcde".repeat(1_000_000));
+    let ((node, mut client), long) = (start(&["message_bytes_max=6000000"]).await, "abcde".repeat(1_000_000));
     client.succeed(multi(vec![create("/a", "", PERSISTENT), set("/a", &long, 0)])).await;
     let Response::Data(read, _) = client.succeed(get("/a", false)).await else { panic!("no data") };
     assert!(read == data(long));
+    let Response::Multi(results) = client.succeed(multi_read(vec![get("/a", false); 2])).await else {
+        panic!("no results")
+    };
+    assert_eq!(
+        results.iter().filter(|it| matches!(it, Ok((_, Response::Data(it, _))) if *it == read)).count(),
+        2
+    );
+    let lookups = [ZnodeLookup { path: "/a", at: None, has_data: true }; 2];
+    let (_, znodes) = read_znodes(&node.tree(), &lookups, 2).await.unwrap();
+    assert!(znodes.iter().flatten().map(|it| it.data.len()).eq([5_000_000, 0]), "one long value at a time");
 }

@@ -175,3 +175,22 @@ async fn limits_hold() {
         assert!(matches!(&error, Error::Rejected { code, .. } if *code == expected), "{error}");
     }
 }
+
+/// A staged write takes effect once and whole, although a node crashes between its parts.
+#[tokio::test(start_paused = true)]
+async fn a_staged_write_outlasts_a_crash() {
+    let (cluster, _client, tree) = start().await;
+    for node in 1..=3 {
+        let (before, value) = (tree.put("k", "").await.unwrap(), format!("ab{node}").repeat(700_000));
+        let crashing = async {
+            // Each of its six commits takes at least one sync.
+            sleep(Duration::from_millis(5)).await;
+            cluster.crash_and_restart(node).await;
+        };
+        assert_eq!(tokio::join!(tree.put("k", &value), crashing).0, Ok(before + 1));
+        let entry = tree.get("k").await.unwrap().unwrap();
+        assert!(entry.value == value && entry.counters.modified == before + 1);
+        sleep(Duration::from_secs(8)).await;
+    }
+    assert_replicas_agree(&cluster).await;
+}
