@@ -158,7 +158,16 @@ async fn a_restore_keeps_a_long_value() {
     for value in &values {
         tree.put("k", value).await.expect("a write");
     }
-    cli.text(&format!("backup {backup}")).await;
-    cli.text(&format!("restore {backup} --space flotilla-trees --into-existing")).await;
+    let passphrase = etcd.cluster.path("passphrase");
+    std::fs::write(&passphrase, "open sesame").expect("a file");
+    cli.text(&format!("backup {backup} --passphrase-file {passphrase}")).await;
+    let manifest = std::fs::read(format!("{backup}/manifest.json")).expect("a manifest");
+    let manifest: serde_json::Value = serde_json::from_slice(&manifest).expect("JSON");
+    assert_eq!(manifest["format"], 5, "earlier releases refuse it");
+    tree.put("k", "later").await.expect("a write");
+    cli.text(&format!(
+        "restore {backup} --space flotilla-trees --into-existing --passphrase-file {passphrase}"
+    ))
+    .await;
     assert!(tree.get("k").await.expect("a read").is_some_and(|entry| entry.value == values[1]));
 }
