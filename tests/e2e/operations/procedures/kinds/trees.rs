@@ -37,6 +37,11 @@ impl Kind for Trees {
                 |status| matches!(status, 200 | 400),
             )
             .await;
+            // These conflict. At level 4, their requests for copies of the value must reach no log.
+            let key = STANDARD.encode("latest");
+            let compare = json!({"key": key, "target": "VALUE", "result": "NOT_EQUAL", "value": "AA=="});
+            let touch = json!({"compare": [compare], "success": [{"request_put": {"key": key, "ignore_value": true}}]});
+            futures_util::future::join_all((0..3).map(|_| call(to, "kv/txn", touch.clone()))).await;
             let mut items = Items::new();
             for (name, lease) in
                 [(format!("{round}/plain"), 0), (format!("{round}/leased"), LEASE), ("latest".into(), 0)]
