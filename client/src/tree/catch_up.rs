@@ -7,6 +7,7 @@ use super::error::TreeError;
 use super::handle::Tree;
 use futures_util::FutureExt;
 use futures_util::future::select;
+use proto::Consistency;
 use std::time::Duration;
 use trees::TreeState;
 
@@ -20,6 +21,10 @@ impl Tree {
         &self,
         is_recent: &(dyn Fn(&TreeState) -> bool + Sync),
     ) -> Result<TreeState, TreeError> {
+        // Each poll of another handle would ask the leader too.
+        if !matches!(self.client.options.consistency, Consistency::Stale { .. }) {
+            return self.state().await;
+        }
         let polling = async {
             for pause_ms in POLL_PAUSES_MS {
                 tokio::time::sleep(Duration::from_millis(pause_ms)).await;

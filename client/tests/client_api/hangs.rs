@@ -3,14 +3,14 @@
 use crate::network::Network;
 use bytes::Bytes;
 use flotilla_client::{
-    Client, ClusterTopology, Config, Error, LocalTransport, Request, Response, StreamingResponse, Transport,
-    TransportError, WatchTarget,
+    Client, ClusterTopology, Config, Consistency, Error, LocalTransport, Request, Response,
+    StreamingResponse, Transport, TransportError, WatchTarget,
 };
-use futures_util::future::{BoxFuture, pending};
+use futures_util::future::{BoxFuture, join_all, pending};
 use futures_util::stream::{self, StreamExt};
 use proto::request::{Operation, Reply};
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -135,9 +135,9 @@ impl Transport for Nodes {
     }
 }
 
-/// The node n1, which embeds a client, and serves only the cluster view.
+/// The node n1, which embeds a client, and serves only the cluster view. It counts the other requests.
 #[derive(Debug)]
-struct UnreadyNode(ClusterTopology);
+struct UnreadyNode(ClusterTopology, AtomicUsize);
 
 impl LocalTransport for UnreadyNode {
     fn address(&self) -> &str {
@@ -151,7 +151,10 @@ impl LocalTransport for UnreadyNode {
     ) -> BoxFuture<'a, Result<Reply, proto::Error>> {
         match request.operation {
             Operation::Cluster => Box::pin(async move { Ok(Reply::Cluster(self.0.clone())) }),
-            _ => Box::pin(pending()),
+            _ => {
+                self.1.fetch_add(1, Ordering::Relaxed);
+                Box::pin(pending())
+            }
         }
     }
 }
@@ -160,7 +163,7 @@ impl LocalTransport for UnreadyNode {
 #[tokio::test(start_paused = true)]
 async fn the_own_node_is_never_skipped() {
     let (remote, nodes) = Nodes::connect(true, 1).await;
-    let local = Arc::new(UnreadyNode(remote.cluster().await.unwrap()));
+    let local = Arc::new(UnreadyNode(remote.cluster().await.unwrap(), AtomicUsize::new(0)));
     let builder = nodes.network.builder(Config::default()).transport(nodes.clone());
     let client = builder.with_local_transport(local).connect().await.unwrap();
     lock(&nodes.stalled).insert(1);
@@ -168,6 +171,19 @@ async fn the_own_node_is_never_skipped() {
     client.watch_from(WatchTarget::key("k"), "t").next().await.unwrap();
     nodes.rejects_token.store(true, Ordering::Relaxed);
     assert_eq!(client.cluster().await.unwrap().nodes.len(), 3);
+}
+
+/// At the client's own node, a read that hangs holds back none of another consistency.
+#[tokio::test(start_paused = true)]
+async fn the_own_node_has_a_lane_for_each_consistency() {
+    let (remote, nodes) = Nodes::connect(true, 1).await;
+    let local = Arc::new(UnreadyNode(remote.cluster().await.unwrap(), AtomicUsize::new(0)));
+    let builder = nodes.network.builder(Config { batches_per_node: 1, ..Config::default() });
+    let client = builder.with_local_transport(local.clone()).connect().await.unwrap();
+    let readers = [Consistency::Linearizable, Consistency::Follower, Consistency::Stale { lag_ms_max: None }]
+        .map(|consistency| client.with_consistency(consistency));
+    assert!(timeout(TICK, join_all(readers.iter().map(|reader| reader.get("k")))).await.is_err());
+    assert_eq!(local.1.load(Ordering::Relaxed), 3);
 }
 
 /// A watch stays at a healthy node and leaves a frozen or stalled one in time, with and without keep-alives, although its
