@@ -22,7 +22,7 @@ use crate::statistics::LastReply;
 use crate::watches::WatchSet;
 use access::MemoryAccount;
 use futures_util::FutureExt;
-use pipeline::{BURST_GAP, is_batchable};
+use pipeline::{BURST_GAP, PreviousBatch, is_batchable};
 use read_kinds::{is_linearizable, is_read};
 use service_host::{Connection, ConnectionAuth, Failure, PermissionTarget, Right};
 use set_watches::WatchRestorer;
@@ -53,8 +53,7 @@ struct ClientConnection<'a> {
     response_memory: MemoryAccount,
     /// The most writes in the next command.
     write_batch_max: usize,
-    /// How long the next batch of writes may wait for more requests.
-    linger: Duration,
+    previous_batch: PreviousBatch,
     peer: SocketAddr,
     /// The opcodes and errors of the requests that the current step has answered, which are the first of the queue.
     answered: Vec<(i32, Option<ErrorCode>)>,
@@ -106,7 +105,7 @@ pub(crate) async fn serve(
         link: SessionLink::new(socket, session, &endpoint.tree),
         response_memory,
         write_batch_max: BATCH_REQUESTS_MAX,
-        linger: Duration::ZERO,
+        previous_batch: PreviousBatch::default(),
         peer,
         answered: Vec::new(),
     };
@@ -208,7 +207,7 @@ impl ClientConnection<'_> {
             let is_new_burst = queue.is_empty();
             self.decode_requests(&mut queue)?;
             if is_new_burst && has_writes(queue.make_contiguous()) && self.auth.is_good() {
-                self.read_burst(queue.iter().map(|it| it.frame_bytes).sum()).await?;
+                self.read_burst(queue.make_contiguous(), heard).await?;
                 self.decode_requests(&mut queue)?;
             }
             self.link.socket.statistics.set_levels(queue.len(), self.watches.len());
@@ -254,11 +253,12 @@ impl ClientConnection<'_> {
         }
     }
 
-    /// Reads the requests behind the first `taken_bytes` of a burst, so that they share one commit.
-    async fn read_burst(&mut self, taken_bytes: usize) -> Result<(), Failure> {
+    /// Reads the requests behind `queue`, so that they share its commit.
+    async fn read_burst(&mut self, queue: &[QueuedRequest], idle_since: Instant) -> Result<(), Failure> {
+        let (began, taken_bytes) = (Instant::now(), queue.iter().map(|it| it.frame_bytes).sum::<usize>());
+        let linger = self.previous_batch.linger(queue.len(), began.saturating_duration_since(idle_since));
         self.link.socket.read_burst(taken_bytes)?;
-        let began = Instant::now();
-        while began.elapsed() + BURST_GAP < self.linger {
+        while began.elapsed() + BURST_GAP < linger {
             sleep(BURST_GAP).await;
             if self.link.socket.read_burst(taken_bytes)? == 0 {
                 break;

@@ -94,6 +94,7 @@ impl EventHub {
 
     async fn read_locally(&self, replica: &Tree, target: u64) -> Result<(), TreeError> {
         let is_recent = |state: &TreeState| state.revision >= target;
+        let mut has_waited = false;
         while let Some(base) = self.position().filter(|it| it.next.revision() <= target) {
             let page = replica
                 .changes_page(KeyRange::ALL, &base.next, ChangeDetail::Key, HISTORY_READ_BYTES)
@@ -103,8 +104,12 @@ impl EventHub {
                 break;
             }
             self.publish(&base, page);
-            if !is_recent(&state) && !is_recent(&replica.catch_up(&is_recent).await?) {
-                break;
+            if !is_recent(&state) {
+                // Another replica may have ended the wait, while this one was removed or cut off.
+                if std::mem::replace(&mut has_waited, true) {
+                    break;
+                }
+                replica.catch_up(&is_recent).await?;
             }
         }
         Ok(())
@@ -309,6 +314,17 @@ mod tests {
             assert_eq!(state.backlog(*slot, &at(6), 0), Ok(WatchBacklog { first: None, head: 5 }));
         }
         assert!(other.1.notified().now_or_never().is_none());
+    }
+
+    /// The feed has two readers. A page that the other has overtaken, or one of a replica that is behind, changes nothing.
+    #[test]
+    fn a_stale_page_does_not_move_the_feed() {
+        let mut state = EventHubState::new(1 << 20, 1 << 20);
+        watch(&mut state, "/a");
+        for (incarnation, start, end) in [(1, 5, 8), (1, 5, 6), (1, 8, 8), (1, 9, 12), (0, 8, 12)] {
+            state.publish(incarnation, EventPage::split(at(start).next..at(end).next, Vec::new()).remove(0));
+            assert_eq!(state.position, Some(at(8)));
+        }
     }
 
     /// Every connection reads what the feed has skipped, unless the tree was replaced.

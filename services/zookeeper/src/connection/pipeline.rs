@@ -11,9 +11,19 @@ use zookeeper_wire::{ErrorCode, Request, Response};
 /// A burst has ended when nothing has arrived for so long.
 pub(super) const BURST_GAP: Duration = Duration::from_millis(1);
 
-/// A connection waits for the rest of a burst for this fraction of a commit's time, and no longer than the maximum.
-const COMMIT_TO_LINGER: u32 = 8;
-const LINGER_MAX: Duration = Duration::from_millis(5);
+/// A faster commit costs little more than the timer that could save it.
+const SLOW_COMMIT: Duration = Duration::from_millis(16);
+
+/// The longest wait for the rest of a burst, and how many times shorter that of a stream is.
+const LINGER_MAX: Duration = Duration::from_millis(50);
+const BURST_TO_STREAM_LINGER: u32 = 8;
+
+/// A connection's last command, which predicts the next.
+#[derive(Default)]
+pub(super) struct PreviousBatch {
+    pub(super) writes: usize,
+    pub(super) commit_time: Duration,
+}
 
 /// A request's place among the writes of a command that has run.
 pub(super) struct PinnedReply {
@@ -27,25 +37,33 @@ pub(super) fn is_batchable(request: &Request) -> bool {
     is_write(request) || joins_batch(request)
 }
 
-/// How long the next batch waits for more requests. Most clients send a pipeline one request at a time, and if the first went alone,
-/// the others would wait for its commit. That is worth a timer only for a client that pipelines, and where commits are slow.
-pub(super) fn linger_after(writes: usize, commit_time: Duration) -> Duration {
-    let linger = LINGER_MAX.min(commit_time / COMMIT_TO_LINGER);
-    if writes > 1 && linger >= 2 * BURST_GAP { linger } else { Duration::ZERO }
+impl PreviousBatch {
+    /// How long the next batch waits while requests keep arriving, if `queued` are there. Most clients send a pipeline one request at
+    /// a time, and what misses the batch waits for two commits. That is worth a timer only for a client that pipelines.
+    ///
+    /// A burst that follows a `pause` gets a commit's time: to a longer one, the second commit adds less than half. Without a pause
+    /// the requests may be a stream that never ends.
+    pub(super) fn linger(&self, queued: usize, pause: Duration) -> Duration {
+        if self.commit_time < SLOW_COMMIT || self.writes.max(queued) <= 1 {
+            return Duration::ZERO;
+        }
+        self.commit_time.min(LINGER_MAX) / if pause < BURST_GAP { BURST_TO_STREAM_LINGER } else { 1 }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// No timer delays single writes, or a pipeline whose commits are fast.
+    /// No timer delays single writes, or a pipeline whose commits are fast. A stream waits far less than a burst.
     #[test]
     fn only_a_slow_pipeline_lingers() {
-        for (writes, commit_ms, linger_ms) in [(1, 40, 0), (9, 15, 0), (9, 24, 3), (9, 9_000, 5)] {
-            assert_eq!(
-                linger_after(writes, Duration::from_millis(commit_ms)),
-                Duration::from_millis(linger_ms)
-            );
+        let ms = Duration::from_millis;
+        for (writes, commit_ms, queued, pause_ms, linger_ms) in
+            [(1, 40, 1, 9, 0), (9, 15, 9, 9, 0), (9, 24, 1, 0, 3), (1, 24, 2, 9, 24), (9, 9_000, 1, 9, 50)]
+        {
+            let previous = PreviousBatch { writes, commit_time: ms(commit_ms) };
+            assert_eq!(previous.linger(queued, ms(pause_ms)), ms(linger_ms));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Sends the writes of a batch as one command, in which each is a revision of its own. The outcome says only which succeeded, so
 //! sequence numbers and most `Stat`s are read afterwards, at the position of their operation.
 
-use super::pipeline::{PinnedReply, linger_after};
+use super::pipeline::{PinnedReply, PreviousBatch};
 use super::read_kinds::is_linearizable;
 use super::{ClientConnection, QueuedRequest, batchable, has_writes};
 use crate::operations::{CompiledWrite, is_write};
@@ -59,7 +59,7 @@ impl ClientConnection<'_> {
             }
             outcome => outcome?,
         };
-        self.linger = linger_after(count, sent.elapsed());
+        self.previous_batch = PreviousBatch { writes: count, commit_time: sent.elapsed() };
         if renews_session {
             self.link.session.record_renewal(sent, outcome.revision, &mut self.link.socket);
         }
@@ -279,6 +279,21 @@ fn is_out_of_room(error: &TreeError) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use embedded_node::zookeeper::{delete, get, sync};
+
+    /// At format level 4 a command may stop early. Nothing behind a write that did not run is answered, not even a `sync`.
+    #[test]
+    fn pinned_replies_end_before_a_write_that_did_not_run() {
+        let (read, write) = (|| get("/a", false), || delete("/a"));
+        let queue = [sync(), write(), read(), write(), sync(), read(), write(), sync()]
+            .map(|request| QueuedRequest { xid: 0, request: Some(request), frame_bytes: 0 });
+        let requests = [(); 3].map(|()| vec![ZnodeOperation::Delete { path: "/a", version: -1 }]);
+        let builder = ResponseBuilder { znodes: Vec::new().into_iter(), session: 1, now_ms: 0 };
+        let pinned =
+            builder.pin_replies(&queue, &requests, 7, &[None, Some((0, ZnodeError::NoNode))]).unwrap();
+        assert_eq!(Vec::from_iter(pinned.iter().map(|it| it.revision)), [7, 8, 8, 8, 8]);
+        assert_eq!(pinned[3].result, Some(Err(ErrorCode::NO_NODE)));
+    }
 
     /// Only a lack of storage counts as an exceeded quota.
     #[test]

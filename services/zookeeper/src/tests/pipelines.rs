@@ -45,6 +45,32 @@ async fn a_mixed_pipeline_is_one_command() {
     assert_eq!(times.len(), 1);
 }
 
+/// A watch between the writes of one command sees only those behind it, while another session keeps the feed ahead of both.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pinned_watch_begins_and_ends_between_writes() {
+    let (node, mut client) = start(&[]).await;
+    let mut other = node.open_session().await;
+    other.succeed(Request::AddWatch { path: "/".into(), mode: 1 }).await;
+    let steps = [
+        (create("/a", "", PERSISTENT), None),
+        (Request::AddWatch { path: "/a".into(), mode: 0 }, None),
+        (set("/a", "", -1), Some(EventKind::DataChanged)),
+        (Request::RemoveWatches { path: "/a".into(), kind: 3 }, None),
+        (delete("/a"), None),
+        (Request::Exists { path: "/a".into(), watch: true }, None),
+        (create("/a", "", PERSISTENT), Some(EventKind::Created)),
+        (children("/a", true), None),
+        (set("/a", "", -1), None),
+        (delete("/a"), Some(EventKind::Deleted)),
+    ];
+    steps.iter().for_each(|(request, _)| client.send(request));
+    for (request, event) in steps {
+        in_time(client.receive()).await.unwrap();
+        assert!(client.events.drain(..).map(|it| it.kind).eq(event), "{request:?}");
+    }
+    assert_eq!((client.take_events().await.len(), other.take_events().await.len()), (0, 6));
+}
+
 /// The requests that a client sent before it closed its socket take effect, although no reply reaches it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_closes_behind_unanswered_requests() {
@@ -78,7 +104,7 @@ async fn a_reply_moves_the_feed_without_the_leader() {
     let (node, _client) = start(&[]).await;
     let (tree, mut state) = (node.tree().state().await.unwrap(), EventHubState::new(1 << 20, 1 << 20));
     let (slot, from) = (
-        state.table.open_slot(),
+        state.table.open_slot(1),
         FeedPosition { incarnation: tree.incarnation, next: ChangeCursor::start_of(tree.revision) },
     );
     state.subscribe(slot, &from, &Arc::default());
