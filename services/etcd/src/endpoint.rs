@@ -5,15 +5,16 @@ use crate::cut_off::DismissedClients;
 use crate::messages::{HeaderResponse, ResponseHeader};
 use crate::monitoring_state::MonitoringState;
 use crate::settings::{
-    CLIENT_AUTHORITY, PROGRESS_INTERVAL_MS, PUBLIC_MEMBER_LIST, REQUEST_BYTES_MAX, RequestSizeLimit,
-    TXN_OPS_MAX, TreePort, WATCH_BYTES_MAX,
+    CLIENT_AUTHORITY, LOGIN_TTL_MS, PROGRESS_INTERVAL_MS, PUBLIC_MEMBER_LIST, REQUEST_BYTES_MAX,
+    RequestSizeLimit, TXN_OPS_MAX, TreePort, WATCH_BYTES_MAX,
 };
 use crate::status::Status;
-use access::etcd::{EtcdClient, EtcdRights, KeyRangeAccess};
+use access::etcd::{EtcdClient, EtcdLoginActivity, EtcdRights, EtcdUserClaim, KeyRangeAccess};
 use access::{MemoryAccount, MemoryClass, PermissionTarget, TokenMode};
 use client::tree::{ChangeDetail, Tree, TreeState};
 use client::{Client, Consistency};
 use futures_util::TryFutureExt;
+use parking_lot::Mutex;
 use service_host::{Host, Right};
 use service_recipes::stable_hash;
 use std::net::SocketAddr;
@@ -40,6 +41,7 @@ pub(crate) struct EtcdEndpoint {
     pub(crate) watch_metrics: WatchMetrics,
     pub(crate) client_authority: Option<ClientAuthority>,
     pub(crate) policy: Arc<PolicyCache>,
+    pub(crate) logins: Mutex<EtcdLoginActivity>,
     pub(crate) has_public_member_list: bool,
     pub(crate) progress_interval: Duration,
     pub(crate) request_limit: RequestSizeLimit,
@@ -90,6 +92,7 @@ impl EtcdEndpoint {
             tree,
             client_authority: host.client_authority(&CLIENT_AUTHORITY),
             policy: PolicyCache::new(host, port.tree, REQUEST_TIMEOUT),
+            logins: Mutex::new(EtcdLoginActivity::new(host.custom_setting(&LOGIN_TTL_MS))),
             has_public_member_list: host.custom_setting(&PUBLIC_MEMBER_LIST),
             progress_interval: Duration::from_millis(host.custom_setting(&PROGRESS_INTERVAL_MS)),
             request_limit: host.custom_setting(&REQUEST_BYTES_MAX),
@@ -116,7 +119,11 @@ impl EtcdEndpoint {
         if client.has_token() {
             return Ok(EtcdRights::Unrestricted);
         }
-        Ok(client.rights(&self.policy.get(may_be_stale).await?)?)
+        let rights = client.rights(&self.policy.get(may_be_stale).await?)?;
+        if let (EtcdRights::User(..), EtcdUserClaim::LoginToken(token)) = (&rights, &client.claim) {
+            self.logins.lock().record_use(token, self.host.majority_time_ms());
+        }
+        Ok(rights)
     }
 
     pub(crate) fn reader(&self, is_serializable: bool) -> &Tree {

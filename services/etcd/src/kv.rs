@@ -50,14 +50,14 @@ pub(crate) async fn range(
     responses: &Responses<'_>,
 ) -> Result<(), Status> {
     range::check(&request)?;
-    call.rights_of(call.client, request.serializable).await?.check_keys(
-        KeyRangeAccess::Read,
-        &request.key,
-        &request.range_end,
-    )?;
+    permissions::check_range(call, &request).await?;
     let reading = pin!(call.read(request.serializable, |tree| range::read(tree, &request, None)));
     match read_whole(responses, WHOLE_RANGE_BYTES_MAX, reading).await? {
         Some(((response, revision), memory)) => {
+            if request.serializable {
+                // The replica may have caught up since the first check, past a revocation.
+                permissions::check_range(call, &request).await?;
+            }
             responses.send_reserved(RangeResponse { header: call.header(revision), ..response }, memory).await
         }
         None => Box::pin(stream_range(call, &request, responses)).await,
@@ -103,8 +103,9 @@ pub(crate) async fn txn(
             (ResultReader::after_write(&call.tree, outcome), Some(outcome.has_succeeded))
         } else {
             let is_serializable = is_serializable(&transaction);
-            permissions::check(call, &transaction, is_serializable).await?;
             let state = Box::pin(call.serving_state(is_serializable)).await?;
+            // In this order, the rights are at least as new as the keys.
+            permissions::check(call, &transaction, is_serializable).await?;
             (ResultReader::at_state(call.reader(is_serializable), state), None)
         };
     let reply = TransactionReply { call, results, transaction, has_succeeded, is_deletion: false };
@@ -177,6 +178,7 @@ async fn stream_range(
         // A stale replica may lack a revision that is not in the future at all.
         state = call.serving_state(false).await?;
     }
+    permissions::check_range(call, request).await?;
     let revision = named.unwrap_or(state.revision);
     state.check_revision(revision)?;
     let pages =

@@ -1,7 +1,7 @@
 //! The service's ports and settings.
 
 use service_host::CustomSetting;
-use std::num::{NonZeroU16, NonZeroU32};
+use std::num::{NonZeroU16, NonZeroU32, NonZeroU64};
 use std::str::FromStr;
 
 /// A listener, and the tree that it serves.
@@ -14,9 +14,10 @@ pub(crate) struct TreePort {
 pub(crate) const MAIN_PORT: TreePort = TreePort { listener: "clients", tree: "etcd" };
 pub(crate) const EVENTS_PORT: TreePort = TreePort { listener: "events", tree: "etcd-events" };
 
-pub(crate) const ALL: [CustomSetting; 7] = [
+pub(crate) const ALL: [CustomSetting; 8] = [
     ADVERTISE,
     CLIENT_AUTHORITY,
+    LOGIN_TTL_MS,
     PROGRESS_INTERVAL_MS,
     PUBLIC_MEMBER_LIST,
     REQUEST_BYTES_MAX,
@@ -32,6 +33,12 @@ pub(crate) const ADVERTISE: CustomSetting = CustomSetting::new::<AdvertisedAddre
 
 pub(crate) const CLIENT_AUTHORITY: CustomSetting = CustomSetting::client_authority(
     "PEM file of the CAs that sign clients' certificates. Such a certificate gives access to all of etcd's keys, or after `etcdctl auth enable` to those of the user that it names. Other clients then need a token or a password. Never use `tls.authority` here: its certificates are those of nodes.",
+);
+
+pub(crate) const LOGIN_TTL_MS: CustomSetting = CustomSetting::new::<NonZeroU64>(
+    "login_ttl_ms",
+    "300000",
+    "How long a user's login lasts after its last use at a node, in ms, as etcd's --auth-token-ttl. Keep it above a few seconds, and raise it for clients that never log in again.",
 );
 
 pub(crate) const PROGRESS_INTERVAL_MS: CustomSetting = CustomSetting::new::<NonZeroU32>(

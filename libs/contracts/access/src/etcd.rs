@@ -7,6 +7,7 @@
 
 mod directory;
 mod error;
+mod expiry;
 mod password;
 mod ranges;
 mod rights;
@@ -15,6 +16,7 @@ mod tests;
 
 pub use directory::{EtcdAuthChange, EtcdUser, EtcdUserDirectory, ROOT};
 pub use error::EtcdAuthError;
-pub use password::{EtcdUserClaim, PasswordVerifier};
+pub use expiry::EtcdLoginActivity;
+pub use password::{EtcdLoginToken, EtcdUserClaim, PasswordVerifier};
 pub use ranges::{KeyRangeAccess, KeyRangePermission};
-pub use rights::{EtcdAccessPolicy, EtcdClient, EtcdRights};
+pub use rights::{EtcdAccessPolicy, EtcdClient, EtcdRights, check_open_without_token};

@@ -66,6 +66,12 @@ impl Chunks {
         Ok(self.node.membership()?.level)
     }
 
+    /// The same at any level; `None` until this node has a shard map.
+    #[doc(hidden)]
+    pub fn format_level_if_known(&self) -> Option<proto::FormatLevel> {
+        self.node.cluster.membership().map(|membership| membership.level)
+    }
+
     /// Begins a blob. Its records go to the shard of `owner_key`, the key that will name it, so that its commit is one log entry.
     ///
     /// The writer never waits for the memory budget. The caller counts its buffer there: `expected_bytes`, up to [`CHUNK_BYTES`].

@@ -141,6 +141,12 @@ impl Host {
         &self.node.environment.memory
     }
 
+    /// The Unix time by which tokens expire: this node's clock, corrected by the other nodes'. It needs no quorum.
+    #[doc(hidden)]
+    pub fn majority_time_ms(&self) -> u64 {
+        self.authenticator().corrected_time_ms((self.node.environment.wall_clock)())
+    }
+
     /// Counts and logs the clients that this node turns away, and shows them in `flotilla doctor`.
     #[doc(hidden)]
     pub fn refusals(&self) -> &RefusalLog {

@@ -70,17 +70,22 @@ impl ConnectionTrust {
         Ok(client)
     }
 
-    /// A token counts before a certificate, as in etcd.
+    /// A token counts before a certificate, as in etcd. A stream outlasts its token's expiry.
     fn identify(&self, endpoint: &EtcdEndpoint, headers: &HeaderMap) -> Result<EtcdClient, Status> {
         let mut client = self.0.clone();
         if let Some(token) = headers.get("token").or_else(|| headers.get("authorization")) {
             let token = token.to_str().unwrap_or_default();
             let token = token.strip_prefix("Bearer ").unwrap_or(token);
             match EtcdUserClaim::from_token(token) {
+                Some(EtcdUserClaim::LoginToken(login))
+                    if endpoint.logins.lock().has_expired(&login, endpoint.host.majority_time_ms()) =>
+                {
+                    client.claim = EtcdUserClaim::InvalidToken;
+                }
                 Some(claim) => client.claim = claim,
                 None if endpoint.checks_tokens() => client.caller = endpoint.host.identify(token)?,
                 None if self.needs_token() => {}
-                None => client.claim = EtcdUserClaim::MalformedToken,
+                None => client.claim = EtcdUserClaim::InvalidToken,
             }
         }
         Ok(client)

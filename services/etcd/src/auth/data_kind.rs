@@ -2,6 +2,7 @@
 
 use super::record::UserRecord;
 use crate::settings::{EVENTS_PORT, MAIN_PORT};
+use access::etcd::EtcdUserDirectory;
 use access::{ETCD_USERS_SPACE, TokenMode};
 use client::{Client, Consistency};
 use futures_util::TryFutureExt;
@@ -39,7 +40,7 @@ impl DataKind for EtcdUserData {
         let to_key = |tree: &str| {
             let description =
                 format!("the users of the tree {tree}, without which its authentication is disabled");
-            CentralKey::new(ETCD_USERS_SPACE, format!("{{{tree}}}"), description)
+            CentralKey::new(ETCD_USERS_SPACE, EtcdUserDirectory::key(tree), description)
         };
         vec![to_key(MAIN_PORT.tree), to_key(EVENTS_PORT.tree)]
     }
@@ -87,7 +88,7 @@ impl RestorePlan for UserRestorePlan {
     }
 }
 
-/// Closing `/v1/trees` alone would protect nothing: the same caller can scan the trees' space, or take a backup.
+/// Even where `/v1/trees` refuses a caller without a token, it can scan the trees' space, or take a backup.
 async fn find_open_http_port(host: &Host) -> Result<Vec<DataFinding>, client::Error> {
     if host.authenticator().mode() == TokenMode::Required {
         return Ok(Vec::new());
@@ -100,7 +101,7 @@ async fn find_open_http_port(host: &Host) -> Result<Vec<DataFinding>, client::Er
     }
     Ok(Vec::from_iter(needs_credentials.then(|| {
         DataFinding::warning(
-            "etcd's port asks for credentials, but the HTTP port reads and changes its keys and users without any, as at /v1/trees",
+            "etcd's port asks for credentials, but the HTTP port reads and changes its keys and users without any, as in the space flotilla-trees",
             "set access.tokens to required; etcd's users and certificates keep working",
         )
     })))

@@ -4,6 +4,7 @@ use crate::status::{GrpcCode, Status};
 use access::etcd::PasswordVerifier;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bcrypt::HashParts;
+use service_host::Host;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -44,9 +45,10 @@ pub(super) async fn log_in(
     user: &str,
     password: &str,
     verifier: &PasswordVerifier,
+    host: &Host,
 ) -> Result<String, Status> {
     let hash = hash(password, verifier.bcrypt_cost, verifier.bcrypt_salt).await?;
-    verifier.issue_token(user, &to_text(&hash)).ok_or(Status::AUTH_FAILED)
+    verifier.issue_token(user, &to_text(&hash), host.majority_time_ms()).ok_or(Status::AUTH_FAILED)
 }
 
 /// Stored verifiers depend on this form.

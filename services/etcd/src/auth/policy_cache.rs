@@ -1,7 +1,7 @@
 //! A node's copy of the users and roles, held under a read lease.
 //!
 //! A change is answered only after the leases on the old record have run out. So no call that follows it is judged by that
-//! record, although calls do not read it and the writer needs no answer from any node. Calls renew the lease before it ends.
+//! record, although calls do not read it and the writer needs no answer from any node. A node with calls keeps renewing its lease.
 
 use super::record::{READ_LEASE, UserRecord};
 use crate::status::Status;
@@ -19,6 +19,9 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 /// When a renewal has taken this long, serializable reads go by the nearest replica.
 const STALE_AFTER: Duration = Duration::from_millis(500);
 
+/// A node renews its lease for so long after a call, so that a client that calls every few seconds does not wait for a read.
+const RENEWAL_PERIOD: Duration = Duration::from_secs(15);
+
 /// How often a node that has just started asks whether it knows the format level.
 const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -31,6 +34,9 @@ pub(crate) struct PolicyCache {
     pub(super) record: UserRecord,
     stale_record: UserRecord,
     lease: watch::Sender<PolicyLease>,
+    last_call: Mutex<Instant>,
+    /// Changes at one node take turns. Otherwise each would send the whole record again for each of the others.
+    pub(super) change_turn: tokio::sync::Mutex<()>,
     /// The last bytes that were decoded, and their policy.
     decoded: Mutex<(Option<Bytes>, Arc<EtcdAccessPolicy>)>,
 }
@@ -57,6 +63,8 @@ impl PolicyCache {
             record: UserRecord::new(&client, tree, Consistency::Follower),
             stale_record: UserRecord::new(&client, tree, Consistency::Stale { lag_ms_max: None }),
             lease: watch::Sender::new(PolicyLease::default()),
+            last_call: Mutex::new(Instant::now()),
+            change_turn: tokio::sync::Mutex::new(()),
             decoded: Mutex::new((None, Arc::new(EtcdAccessPolicy::new(Default::default())))),
         })
     }
@@ -64,6 +72,7 @@ impl PolicyCache {
     /// The policy with all changes of rights that have been answered. One that `may_be_stale` needs no quorum.
     pub(crate) async fn get(self: &Arc<Self>, may_be_stale: bool) -> PolicyResult {
         let arrived = Instant::now();
+        *self.last_call.lock() = arrived;
         let recent = self.lease.borrow().policy_at(arrived + READ_LEASE / 2);
         match recent {
             Some(Ok(policy)) => Ok(policy),
@@ -80,9 +89,13 @@ impl PolicyCache {
     pub(super) async fn has_format_level(&self) -> Result<bool, Status> {
         let learning = async {
             loop {
-                match self.host.chunks().map_or(Ok(FormatLevel::LATEST), |chunks| chunks.format_level()) {
-                    Ok(level) => return level >= FormatLevel::ETCD_USERS,
-                    Err(_) => sleep(LEVEL_POLL_INTERVAL).await,
+                match self
+                    .host
+                    .chunks()
+                    .map_or(Some(FormatLevel::LATEST), |chunks| chunks.format_level_if_known())
+                {
+                    Some(level) => return level >= FormatLevel::ETCD_USERS,
+                    None => sleep(LEVEL_POLL_INTERVAL).await,
                 }
             }
         };
@@ -125,15 +138,22 @@ impl PolicyCache {
             false
         });
         if is_first {
-            let cache = self.clone();
-            common::task::spawn(async move {
-                let read = cache.read().await.map(|(_, policy)| policy);
-                cache
-                    .lease
-                    .send_replace(PolicyLease { last_read: Some((began, read)), renewing_since: None });
-            });
+            common::task::spawn(self.clone().renew(began));
         }
         began
+    }
+
+    /// Also starts the next renewal in time, unless a call has done that.
+    async fn renew(self: Arc<Self>, began: Instant) {
+        let read = self.read().await.map(|(_, policy)| policy);
+        let continues = read.is_ok() && self.last_call.lock().elapsed() < RENEWAL_PERIOD;
+        self.lease.send_replace(PolicyLease { last_read: Some((began, read)), renewing_since: None });
+        if continues && timeout_at(began + READ_LEASE / 2, self.host.stopping()).await.is_err() {
+            let is_latest = matches!(self.lease.borrow().last_read, Some((latest, _)) if latest == began);
+            if is_latest {
+                self.start_renewal();
+            }
+        }
     }
 
     fn decode(&self, stored: Option<&Value>) -> PolicyResult {

@@ -5,13 +5,12 @@ use access::etcd::EtcdUserDirectory;
 use client::{Client, Code, Error, Value};
 use service_recipes::missing_space_as_empty;
 use std::time::Duration;
-use tokio::time::sleep;
 
 /// A node uses the record for calls that arrive up to this long after it began to read it.
 pub(super) const READ_LEASE: Duration = Duration::from_millis(250);
 
 /// After this long, every node enforces a write. The margin is for clocks that run at different rates.
-const ENFORCEMENT_DELAY: Duration = READ_LEASE.saturating_add(Duration::from_millis(30));
+pub(crate) const ENFORCEMENT_DELAY: Duration = READ_LEASE.saturating_add(Duration::from_millis(30));
 
 pub(crate) struct UserRecord {
     space: Client,
@@ -22,7 +21,7 @@ impl UserRecord {
     pub(crate) fn new(client: &Client, tree: &str, consistency: client::Consistency) -> Self {
         Self {
             space: client.space(ETCD_USERS_SPACE).with_consistency(consistency),
-            key: format!("{{{tree}}}"),
+            key: EtcdUserDirectory::key(tree),
         }
     }
 
@@ -43,18 +42,13 @@ impl UserRecord {
         })
     }
 
-    /// Returns once every node enforces `new`; false if the record is not `stored` any more.
+    /// False if the record is not `stored` any more. A change of rights must then wait for [`ENFORCEMENT_DELAY`].
     pub(crate) async fn replace(
         &self,
         stored: Option<&Value>,
         new: &EtcdUserDirectory,
     ) -> Result<bool, Error> {
-        let changes_rights = new.is_enabled || self.decode(stored)?.is_enabled;
         let guarded = self.space.transaction().when(&self.key, Value::unchanged(stored));
-        let is_written = guarded.put(&self.key, proto::encode(new)).commit().await?.held;
-        if is_written && changes_rights {
-            sleep(ENFORCEMENT_DELAY).await;
-        }
-        Ok(is_written)
+        Ok(guarded.put(&self.key, proto::encode(new)).commit().await?.held)
     }
 }

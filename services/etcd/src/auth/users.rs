@@ -1,6 +1,7 @@
 //! The service `Auth`.
 
 use super::passwords::{TOO_MANY_LOGINS, log_in, new_verifier};
+use super::record::ENFORCEMENT_DELAY;
 use crate::endpoint::{Call, REQUEST_TIMEOUT};
 use crate::messages::{
     AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, ChangePasswordRequest, Empty,
@@ -15,7 +16,7 @@ use access::etcd::{
 use proto::ErrorClass;
 use service_host::{Refusal, RefusalKind};
 use std::sync::Arc;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout_at};
 
 const NO_PASSWORD_USER: Status =
     Status::fixed(GrpcCode::Unknown, "auth: authentication failed, password was given for no password user");
@@ -50,7 +51,8 @@ pub(crate) async fn authenticate(
     }
     let user = policy.directory.users.get(&request.name).ok_or(Status::AUTH_FAILED)?;
     let missing = if user.is_certificate_only { NO_PASSWORD_USER } else { Status::AUTH_FAILED };
-    let token = log_in(&request.name, &request.password, user.password.as_ref().ok_or(missing)?).await;
+    let token =
+        log_in(&request.name, &request.password, user.password.as_ref().ok_or(missing)?, &call.host).await;
     if token == Err(TOO_MANY_LOGINS) {
         call.host.refusals().record(LOGIN_QUEUE_FULL, &call.peer);
     }
@@ -192,6 +194,7 @@ async fn commit(call: &Call<'_>, change: EtcdAuthChange<'_>) -> Result<HeaderRes
         }
     });
     while Instant::now() < deadline {
+        let turn = timeout_at(deadline, call.policy.change_turn.lock()).await.map_err(|_| Status::TIMEOUT)?;
         let (stored, policy) = call.policy.read().await?;
         let rights = call.client.rights(&policy)?;
         check_manager(call, &rights)?;
@@ -201,6 +204,11 @@ async fn commit(call: &Call<'_>, change: EtcdAuthChange<'_>) -> Result<HeaderRes
         audit.0 = Some(format!("{}: {}{author}", call.port.tree, describe(change)));
         if call.policy.record.replace(stored.as_ref(), &directory).await? {
             audit.1 = 200;
+            let changes_rights = directory.is_enabled || policy.directory.is_enabled;
+            drop((turn, stored, policy, rights, directory));
+            if changes_rights {
+                sleep(ENFORCEMENT_DELAY).await;
+            }
             return Ok(call.header_response(revision));
         }
         audit.0 = None;

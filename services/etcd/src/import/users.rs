@@ -2,7 +2,7 @@
 
 use super::source::ImportSource;
 use crate::auth::passwords::new_verifier;
-use crate::auth::record::UserRecord;
+use crate::auth::record::{ENFORCEMENT_DELAY, UserRecord};
 use crate::messages::{
     AuthenticateRequest, AuthenticateResponse, Empty, NameRequest, PermissionMessage, RoleGetResponse,
     RoleListResponse, RoleRequest, UserListResponse,
@@ -35,6 +35,7 @@ pub(super) async fn copy_users(
             break directory;
         }
     };
+    tokio::time::sleep(ENFORCEMENT_DELAY).await;
     let (users, roles) = (directory.users.len(), directory.roles.len());
     let state = if directory.is_enabled { "enabled" } else { "disabled" };
     print_note(&format!("copied {users} users and {roles} roles; authentication is {state}"));

@@ -3,7 +3,7 @@
 use super::transaction::{Operation, Transaction};
 use crate::endpoint::Call;
 use crate::lease::check_attached_keys;
-use crate::messages::range_end_of;
+use crate::messages::{RangeRequest, range_end_of};
 use crate::status::Status;
 use access::etcd::KeyRangeAccess::{Read, ReadWrite, Write};
 use access::etcd::{EtcdAuthError, EtcdRights};
@@ -22,6 +22,11 @@ pub(super) async fn check(
         Box::pin(check_attached_keys(call, &rights, lease, Write)).await?;
     }
     Ok(())
+}
+
+pub(super) async fn check_range(call: &Call<'_>, request: &RangeRequest) -> Result<(), Status> {
+    let rights = call.rights_of(call.client, request.serializable).await?;
+    Ok(rights.check_keys(Read, &request.key, &request.range_end)?)
 }
 
 /// Also collects the `leases` of its puts.

@@ -77,7 +77,7 @@ async fn a_user_reaches_only_its_ranges() {
     ] {
         assert_eq!(app.refusal(method, request.clone()).await.0, 7, "{method} {request}");
     }
-    assert!(node.http("GET /v1/services/data", "").await.1.contains("/v1/trees"));
+    assert!(node.http("GET /v1/services/data", "").await.1.contains("etcd's port asks for credentials"));
 }
 
 /// A revoked right and a new password count for the next call, and for running watchers.
@@ -131,4 +131,16 @@ async fn users_combine_with_tokens_and_certificates() {
     assert_eq!(root.refusal("kv/range", all_keys()).await.0, 16);
     assert_eq!(anonymous.refusal("kv/range", all_keys()).await.0, 3);
     anonymous.call("cluster/member/list", json!({})).await;
+}
+
+/// An unused login expires, with the error on which clients log in again.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_expires() {
+    let (_node, anonymous) = super::start(&["login_ttl_ms=1"]).await;
+    enable(&anonymous).await;
+    let app = log_in(&anonymous, "app").await;
+    test_support::until_some("it expires", async || {
+        (auth(&app, "user/get", json!({"name": "app"})).await["code"] == 16).then_some(())
+    })
+    .await;
 }

@@ -55,6 +55,11 @@ pub enum EtcdAuthChange<'a> {
 }
 
 impl EtcdUserDirectory {
+    /// Where it is stored; the braces put it into the tree's shard.
+    pub fn key(tree: &str) -> String {
+        format!("{{{tree}}}")
+    }
+
     /// Checks in etcd's order, and counts the changes that etcd counts.
     pub fn apply(&mut self, change: EtcdAuthChange<'_>) -> Result<(), EtcdAuthError> {
         match change {

@@ -35,6 +35,15 @@ pub enum EtcdRights {
     User(Arc<EtcdAccessPolicy>, Arc<str>),
 }
 
+/// Refuses a caller without a token outside etcd's port, unless the tree's `stored` directory has authentication disabled.
+pub fn check_open_without_token(stored: &[u8]) -> Result<(), proto::Error> {
+    if proto::decode::<EtcdUserDirectory>(stored).is_ok_and(|directory| !directory.is_enabled) {
+        return Ok(());
+    }
+    let why = "etcd's authentication is enabled for this tree: use a token, or etcd's port";
+    Err(proto::Error::new(proto::Code::Forbidden, why))
+}
+
 impl EtcdAccessPolicy {
     pub fn new(directory: EtcdUserDirectory) -> Self {
         let mut ranges = HashMap::new();
@@ -66,10 +75,10 @@ impl EtcdClient {
         let user = match &self.claim {
             EtcdUserClaim::Anonymous => return Err(EtcdAuthError::UserEmpty),
             EtcdUserClaim::Certificate(user) if *is_enabled => user,
-            EtcdUserClaim::LoginToken { user, secret_digest } if *is_enabled => {
-                let password = users.get(&**user).and_then(|user| user.password.as_ref());
-                require(password.is_some_and(|it| it.accepts(secret_digest)), EtcdAuthError::InvalidToken)?;
-                user
+            EtcdUserClaim::LoginToken(token) if *is_enabled => {
+                let password = users.get(&*token.user).and_then(|user| user.password.as_ref());
+                require(password.is_some_and(|it| it.accepts(token)), EtcdAuthError::InvalidToken)?;
+                &token.user
             }
             _ => return Err(EtcdAuthError::InvalidToken),
         };
@@ -120,18 +129,34 @@ impl EtcdRights {
         range_end: &[u8],
     ) -> Result<(), EtcdAuthError> {
         let is_beyond = |denied: &[u8]| denied > key && denied >= range_end && !matches!(range_end, [0]);
-        require(self.first_denied_key(access, key).is_none_or(is_beyond), EtcdAuthError::PermissionDenied)
+        require(
+            self.skip_allowed_keys(access, key, &is_beyond).is_none_or(is_beyond),
+            EtcdAuthError::PermissionDenied,
+        )
     }
 
     /// The first key from `from` on for which `access` is refused.
-    pub fn first_denied_key<'a>(&'a self, access: KeyRangeAccess, mut from: &'a [u8]) -> Option<&'a [u8]> {
+    pub fn first_denied_key<'a>(&'a self, access: KeyRangeAccess, from: &'a [u8]) -> Option<&'a [u8]> {
+        self.skip_allowed_keys(access, from, &|_| false)
+    }
+
+    /// The same, but it may stop at a key that `is_far_enough`: each round passes all of the user's roles.
+    fn skip_allowed_keys<'a>(
+        &'a self,
+        access: KeyRangeAccess,
+        mut from: &'a [u8],
+        is_far_enough: &dyn Fn(&[u8]) -> bool,
+    ) -> Option<&'a [u8]> {
         let policy = match self {
             Self::User(policy, _) if !self.has_role(ROOT) => policy,
             _ => return None,
         };
         if access == KeyRangeAccess::ReadWrite {
             let both = [KeyRangeAccess::Read, KeyRangeAccess::Write];
-            return both.into_iter().filter_map(|access| self.first_denied_key(access, from)).min();
+            return both
+                .into_iter()
+                .filter_map(|access| self.skip_allowed_keys(access, from, is_far_enough))
+                .min();
         }
         let Some(user) = self.user() else { return Some(from) };
         loop {
@@ -139,7 +164,7 @@ impl EtcdRights {
             for ranges in user.roles.iter().filter_map(|role| policy.ranges.get(role)) {
                 from = ranges[access as usize].first_gap(from)?;
             }
-            if from == before {
+            if from == before || is_far_enough(from) {
                 return Some(from);
             }
         }

@@ -46,8 +46,8 @@ fn golden_directory() {
 /// A login token ends with its password, and opens no closed port once authentication is disabled.
 #[test]
 fn login_tokens_end() {
-    assert_eq!(verifier(2).issue_token(ROOT, "other"), None);
-    let claim = EtcdUserClaim::from_token(&verifier(2).issue_token(ROOT, "hash").unwrap()).unwrap();
+    assert_eq!(verifier(2).issue_token(ROOT, "other", 0), None);
+    let claim = EtcdUserClaim::from_token(&verifier(2).issue_token(ROOT, "hash", 0).unwrap()).unwrap();
     let client = EtcdClient { caller: Caller::Nobody, claim };
     for change in [EtcdAuthChange::Disable, EtcdAuthChange::SetPassword(ROOT, Some(&verifier(3)))] {
         let mut directory = enabled_directory();
@@ -55,6 +55,49 @@ fn login_tokens_end() {
         directory.apply(change).unwrap();
         assert_eq!(rights(&client, &directory).err(), Some(EtcdAuthError::InvalidToken));
     }
+}
+
+/// Each use renews a token at its node. Neither a late use nor an edited time revives it.
+#[test]
+fn unused_login_tokens_expire() {
+    let text = verifier(2).issue_token(ROOT, "hash", 9_500).unwrap();
+    let parse = |text: &str| match EtcdUserClaim::from_token(text) {
+        Some(EtcdUserClaim::LoginToken(token)) => token,
+        other => panic!("{other:?}"),
+    };
+    let (token, mut node) = (parse(&text), EtcdLoginActivity::new(2_000));
+    for (now_ms, has_expired) in
+        [(0, true), (12_000, false), (14_000, false), (16_000, false), (18_001, true), (18_002, true)]
+    {
+        assert_eq!(node.has_expired(&token, now_ms), has_expired, "{now_ms}");
+        node.record_use(&token, now_ms);
+    }
+    assert!(verifier(2).accepts(&token) && !verifier(2).accepts(&parse(&text.replace(".10.", ".18."))));
+}
+
+/// 5,000 users with a role each take a quarter of the largest value, and one user may have all those roles.
+#[test]
+fn thousands_of_users_fit() {
+    let mut directory = enabled_directory();
+    directory.apply(EtcdAuthChange::AddUser("app", None)).unwrap();
+    for number in 0..5_000 {
+        let [name, next] = [number, number + 1].map(|number| format!("tenant-{number:04}"));
+        let permission =
+            KeyRangePermission { access: Read, key: name.clone().into(), range_end: next.into() };
+        for change in [
+            EtcdAuthChange::AddUser(&name, Some(&verifier(2))),
+            EtcdAuthChange::AddRole(&name),
+            EtcdAuthChange::GrantPermission(&name, &permission),
+            EtcdAuthChange::GrantRole { user: &name, role: &name },
+            EtcdAuthChange::GrantRole { user: "app", role: &name },
+        ] {
+            directory.apply(change).unwrap();
+        }
+    }
+    assert!(proto::encode(&directory).len() < 1 << 20);
+    let rights = rights(&certificate("app"), &directory).unwrap();
+    assert!(rights.check_keys(Read, b"tenant-0000", b"tenant-5000").is_ok());
+    assert!(rights.check_keys(Read, b"tenant-0000", b"tenant-5001").is_err());
 }
 
 /// Where tokens count, only an admin or an appointed root manages users, and a writer cannot reach their record.
