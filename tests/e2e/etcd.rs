@@ -7,5 +7,6 @@ mod monitoring;
 mod procedures;
 mod requests;
 mod robustness;
+mod users;
 
 use embedded_node::{etcd as gateway, grpc};

@@ -1,6 +1,7 @@
 //! Reads [trees](client::tree) and their history through HTTP and the console, and lists, configures and deletes them.
 
 mod command;
+mod etcd_users;
 mod json;
 mod listing;
 mod page;

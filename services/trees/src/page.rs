@@ -6,6 +6,7 @@ mod links;
 mod locks;
 mod summary;
 
+use crate::etcd_users::authorized_tree;
 use crate::json::TreeSummary;
 use crate::listing::{ListPosition, list_keys};
 use base64::Engine;
@@ -33,6 +34,7 @@ pub(crate) async fn render(host: Host, request: ConsolePageRequest) -> Result<Ma
         request.path.strip_prefix(TREE_PATH).ok_or_else(|| PageNotFound::new("there is no such page"))?;
     let (name, view) = path.split_once('/').unwrap_or((path, ""));
     let tree = host.client().tree(name).map_err(|error| PageNotFound::new(error.to_string()))?;
+    authorized_tree(&host, &request.caller, name).await?;
     let parameter = |name| request.query.get(name).map(String::as_str).filter(|text| !text.is_empty());
     let malformed = |name| PageNotFound::new(format!("the {name} is malformed"));
     let revision = parameter("revision").map(str::parse).transpose().map_err(|_| malformed("revision"))?;

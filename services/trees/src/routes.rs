@@ -1,17 +1,18 @@
 //! `/v1/trees`.
 
+use crate::etcd_users::authorized_tree;
 use crate::json::{TreeSummary, TreeVersion};
 use crate::listing::{ListPosition, list_keys};
-use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
+use axum::{Extension, Json};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::tree::{ChangeDetail, KeyRange, TreeChange, TreeCommand, TreeError, TreeRefusal};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::{Admin, Read, Write};
-use service_host::{Host, Problem, Routes};
+use service_host::{Caller, Host, Problem, Routes};
 
 pub(crate) const MEMORY_ACCOUNT: &str = "tree reads";
 
@@ -122,10 +123,14 @@ async fn get_tree(State(host): State<Host>, Path(name): Path<String>) -> Result<
 }
 
 async fn put_tree(
+    Extension(caller): Extension<Caller>,
     host: State<Host>,
     name: Path<String>,
     Json(settings): Json<TreeSettings>,
 ) -> Result<Json<TreeSummary>, Problem> {
+    if settings.retention_ms.is_some() {
+        authorized_tree(&host, &caller, &name).await?;
+    }
     host.space()
         .tree(&name)?
         .execute(&settings.retention_ms.map_or(TreeCommand::Open, TreeCommand::SetRetention))
@@ -133,11 +138,16 @@ async fn put_tree(
     get_tree(host, name).await
 }
 
-async fn delete_tree(State(host): State<Host>, Path(name): Path<String>) -> Result<(), Problem> {
-    Ok(host.client().tree(&name)?.execute(&TreeCommand::Delete).await.map(drop)?)
+async fn delete_tree(
+    Extension(caller): Extension<Caller>,
+    State(host): State<Host>,
+    Path(name): Path<String>,
+) -> Result<(), Problem> {
+    Ok(authorized_tree(&host, &caller, &name).await?.execute(&TreeCommand::Delete).await.map(drop)?)
 }
 
 async fn get_keys(
+    Extension(caller): Extension<Caller>,
     State(host): State<Host>,
     Path(name): Path<String>,
     Query(query): Query<TreeKeysQuery>,
@@ -146,35 +156,41 @@ async fn get_keys(
         .ok_or_else(|| Problem::bad_request("the cursor is malformed"))?;
     let (prefix, has_values) =
         (decode_key(query.prefix.unwrap_or_default(), query.b64)?, query.keys_only != Some(true));
-    let page = list_keys(&host.client().tree(&name)?, &prefix, from, check_limit(query.limit)?, has_values)
-        .await
-        .map_err(to_problem)?;
+    let page = list_keys(
+        &authorized_tree(&host, &caller, &name).await?,
+        &prefix,
+        from,
+        check_limit(query.limit)?,
+        has_values,
+    )
+    .await
+    .map_err(to_problem)?;
     let keys = page.entries.iter().map(|entry| TreeVersion::new(entry, has_values)).collect();
     Ok(Json(TreeKeyPage { revision: page.revision, keys, cursor: page.cursor }))
 }
 
 async fn get_history(
+    Extension(caller): Extension<Caller>,
     State(host): State<Host>,
     Path(name): Path<String>,
     Query(query): Query<TreeHistoryQuery>,
 ) -> Result<Json<Vec<TreeVersion>>, Problem> {
-    let versions = host
-        .client()
-        .tree(&name)?
+    let versions = authorized_tree(&host, &caller, &name)
+        .await?
         .history(&decode_key(query.key, query.b64)?, query.revision, check_limit(query.limit)?)
         .await?;
     Ok(Json(versions.iter().map(|entry| TreeVersion::new(entry, true)).collect()))
 }
 
 async fn get_changes(
+    Extension(caller): Extension<Caller>,
     State(host): State<Host>,
     Path(name): Path<String>,
     Query(query): Query<TreeChangesQuery>,
 ) -> Result<Json<TreeChangePage>, Problem> {
     let prefix = decode_key(query.prefix.unwrap_or_default(), query.b64)?;
-    let batch = host
-        .client()
-        .tree(&name)?
+    let batch = authorized_tree(&host, &caller, &name)
+        .await?
         .changes(KeyRange::Prefix(&prefix), query.from, ChangeDetail::PreviousValue)
         .await
         .map_err(to_problem)?;
