@@ -20,6 +20,11 @@ const PRIORITY_FLAG: u8 = 0x20;
 const AUTHORITY_INDEX: usize = 1;
 const FIRST_DYNAMIC_INDEX: usize = 62;
 
+/// References to the static table. The empty authority has no value to overwrite, so it becomes a field that nothing reads. That is
+/// well formed after the other pseudo-headers, where Go's library puts it.
+const EMPTY_AUTHORITY_FIELD: u8 = 0x81;
+const ACCEPT_ENCODING_FIELD: u8 = 0x90;
+
 const PLAIN_NAME: &[u8] = b":authority";
 const HUFFMAN_NAME: &[u8] = b"\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
 
@@ -133,6 +138,9 @@ impl HpackScanner {
     fn mend(&mut self, byte: &mut u8) {
         self.step = match self.step {
             HpackStep::FirstByte => {
+                if self.part == HpackFieldPart::Reference && *byte == EMPTY_AUTHORITY_FIELD {
+                    *byte = ACCEPT_ENCODING_FIELD;
+                }
                 let mask = self.begin_part(*byte);
                 let sum = usize::from(*byte & mask);
                 if *byte & mask == mask {
@@ -264,7 +272,7 @@ mod tests {
     /// `h2` accepts every request of a connection, however its authority is encoded and the stream is cut. Nothing else changes.
     #[tokio::test]
     async fn any_authority_is_accepted() {
-        let authorities: [&[u8]; 8] = [
+        let authorities: [&[u8]; 9] = [
             b"\x40\x0a:authority\x07a:1,b:2",
             // That field from the table, and then its name. Each request also adds `x` to the table.
             b"\xbf",
@@ -274,6 +282,7 @@ mod tests {
             b"\x01\x84\xff\xa3\x54\x67",
             &[b"\x00\x88", HUFFMAN_NAME, b"\x02\xff "].concat(),
             &[&[0x41, 0x7F, 3][..], &[b':'; 130]].concat(),
+            &[EMPTY_AUTHORITY_FIELD],
         ];
         let mut sent = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(4, 0, 0, b"")].concat();
         for (authority, stream) in authorities.into_iter().zip((1..).step_by(2)) {

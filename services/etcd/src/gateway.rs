@@ -5,16 +5,16 @@ use crate::cluster::{CLUSTER_VERSION, SERVER_VERSION};
 use crate::endpoint::{Call, EtcdEndpoint};
 use crate::exchange::{Requests, ResponsePiece, ResponseSink, Responses};
 use crate::framing::Encoding;
-use crate::health::HealthCriteria;
 use crate::methods::{METHODS, Method, MethodKind, unknown_method};
+use crate::probes::{report_checks, report_health};
 use crate::status::Status;
 use crate::{cut_off, metrics};
 use access::BudgetHolder;
 use access::etcd::EtcdClient;
 use axum::body::Body;
 use axum::extract::{Request, State};
+use axum::http::Uri;
 use axum::http::header::CONTENT_TYPE;
-use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use bytes::Bytes;
@@ -46,9 +46,11 @@ pub(crate) fn routes(endpoint: &Arc<EtcdEndpoint>) -> ListenerRoutes<()> {
             "The release of etcd whose API this is",
         )
         .route("GET /health", report_health, "Whether a read succeeds and there is no alarm")
-        .route("GET /readyz", report_health, "Whether a read succeeds")
-        .route("GET /readyz/linearizable_read", report_health, "Whether a read succeeds")
-        .route("GET /readyz/serializable_read", report_health, "Whether a read without a quorum succeeds")
+        .route("GET /readyz", report_checks, "Whether a read succeeds")
+        .route("GET /readyz/linearizable_read", report_checks, "Whether a read succeeds")
+        .route("GET /readyz/serializable_read", report_checks, "Whether a read without a quorum succeeds")
+        .route("GET /readyz/data_corruption", report_checks, "Passes, because there is no such alarm")
+        .route("GET /livez/serializable_read", report_checks, "Whether a read without a quorum succeeds")
         .route("GET /metrics", report_metrics, "The metrics that etcd's alerts use")
         .route("GET /livez", async || "ok\n", "Whether the node runs");
     for method in METHODS {
@@ -62,26 +64,6 @@ pub(crate) fn routes(endpoint: &Arc<EtcdEndpoint>) -> ListenerRoutes<()> {
     routes.map_router(|router| {
         router.fallback(async |uri: Uri| unknown_method(uri.path())).with_state(endpoint.clone())
     })
-}
-
-async fn report_health(
-    State(endpoint): State<Arc<EtcdEndpoint>>,
-    authorizer: RequestAuthorizer,
-    uri: Uri,
-) -> Result<Response, Status> {
-    authorizer.check_rate_limit()?;
-    let has = |parameter: &str| uri.query().is_some_and(|query| query.split('&').any(|it| it == parameter));
-    let criteria = HealthCriteria {
-        needs_quorum: !(has("serializable=true")
-            || has("exclude=linearizable_read")
-            || uri.path().ends_with("/serializable_read")),
-        needs_space: uri.path() == "/health" && !has("exclude=NOSPACE"),
-    };
-    let (status, reason) = match criteria.check(&endpoint).await {
-        Ok(()) => (StatusCode::OK, String::new()),
-        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason),
-    };
-    Ok((status, Json(json!({"health": status.is_success().to_string(), "reason": reason}))).into_response())
 }
 
 /// As in etcd, a scraper needs what the port demands of every client, but no user.

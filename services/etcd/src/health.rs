@@ -60,6 +60,10 @@ impl TreeGroupView {
         Ok(Self { id, term: group.term, leader, replicas: group.replicas.clone(), full_nodes })
     }
 
+    pub(crate) fn has_local_replica(&self) -> bool {
+        self.full_nodes.is_some()
+    }
+
     /// The members with the alarm `NOSPACE`: those that are full, and the numbers of an operator's write blocks.
     pub(crate) async fn space_alarms(
         &self,

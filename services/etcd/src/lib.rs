@@ -31,6 +31,7 @@ mod metrics;
 mod monitoring_state;
 mod page;
 mod pages;
+mod probes;
 mod settings;
 mod status;
 mod streamed_message;

@@ -28,8 +28,12 @@ pub(crate) async fn render_page(endpoint: &EtcdEndpoint) -> Result<String, Statu
     let mut page = MetricsText::default();
     page.family("etcd_server_version", Gauge, "1, with the release of etcd whose API this is.");
     page.sample("etcd_server_version", &[("server_version", SERVER_VERSION)], 1_u64);
-    write_leader_metrics(endpoint, TreeGroupView::read(endpoint).await.ok(), &mut page);
-    if let Ok(state) = local_state(endpoint).await {
+    let (group, state) = (TreeGroupView::read(endpoint).await.ok(), local_state(endpoint).await.ok());
+    let replica_bytes = state
+        .map(|state| state.bytes)
+        .filter(|_| group.as_ref().is_some_and(TreeGroupView::has_local_replica));
+    write_leader_metrics(endpoint, group, &mut page);
+    if let Some(state) = state {
         for (name, help, value) in [
             ("etcd_mvcc_db_total_size_in_bytes", "The tree's size, with its history.", state.bytes),
             ("etcd_mvcc_db_total_size_in_use_in_bytes", "The same: a tree has no free pages.", state.bytes),
@@ -43,11 +47,41 @@ pub(crate) async fn render_page(endpoint: &EtcdEndpoint) -> Result<String, Statu
     write_call_metrics(endpoint, &mut page);
     let inspector = endpoint.host.inspector();
     let render = move || {
-        let (mut text, node_page) = (page.into_string(), inspector.map(|node| node.metrics_page()));
-        text.extend(node_page.unwrap_or_default().split_inclusive('\n').filter_map(rename_line));
+        let node_page = inspector.map(|node| node.metrics_page()).unwrap_or_default();
+        if let Some(quota) = replica_bytes.and_then(|bytes| estimate_quota(&node_page, bytes)) {
+            page.single(
+                "etcd_server_quota_backend_bytes",
+                Gauge,
+                "The tree's size at which this node would refuse writes.",
+                quota,
+            );
+        }
+        let mut text = page.into_string();
+        text.extend(node_page.split_inclusive('\n').filter_map(rename_line));
         text
     };
     spawn_blocking(render).await.map_err(|_| Status::CANCELLED)
+}
+
+/// The tree's size, and what it can add before the node's disk or memory is full. `None` if neither is measured.
+fn estimate_quota(node_page: &str, tree_bytes: u64) -> Option<u64> {
+    if node_page.lines().any(|line| line.starts_with("flotilla_refuses_data") && line.ends_with(" 1")) {
+        return Some(tree_bytes);
+    }
+    let gauge = |name: &str| {
+        node_page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse::<u64>().ok())
+    };
+    let disk = gauge("flotilla_disk_room_bytes").zip(gauge("flotilla_disk_needed_bytes"));
+    let memory =
+        gauge("flotilla_memory_unevictable_limit_bytes").zip(gauge("flotilla_memory_unevictable_bytes"));
+    let headrooms = [
+        disk.map(|(room, needed)| room.saturating_sub(needed)),
+        // Values move to disk, so a byte of memory may hold many of the tree.
+        memory.map(|(limit, used)| {
+            limit.saturating_sub(used).saturating_mul((tree_bytes / used.max(1)).max(1))
+        }),
+    ];
+    headrooms.into_iter().flatten().min().map(|headroom| tree_bytes.saturating_add(headroom))
 }
 
 fn rename_line(line: &str) -> Option<String> {
@@ -135,4 +169,27 @@ fn labels_of(method: &Method) -> MethodLabels {
     };
     let (service, name) = method.grpc_path[1..].split_once('/').unwrap_or_default();
     [("grpc_method", name), ("grpc_service", service), ("grpc_type", kind)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The quota follows the scarcer of disk and memory, and is used up while the node refuses data.
+    #[test]
+    fn the_quota_is_what_the_node_can_hold() {
+        let mut page = "flotilla_refuses_data{shortage=\"disk\"} 0\n".to_owned();
+        for (lines, quota) in [
+            ("", None),
+            ("flotilla_disk_room_bytes 900\nflotilla_disk_needed_bytes 400\n", Some(1_500)),
+            (
+                "flotilla_memory_unevictable_bytes 100\nflotilla_memory_unevictable_limit_bytes 104\n",
+                Some(1_040),
+            ),
+            ("flotilla_refuses_data{shortage=\"memory\"} 1\n", Some(1_000)),
+        ] {
+            page.push_str(lines);
+            assert_eq!(estimate_quota(&page, 1_000), quota);
+        }
+    }
 }

@@ -22,6 +22,13 @@ async fn an_alarm_is_unhealthy() {
     for path in ["/health?exclude=NOSPACE&serializable=true", "/readyz", "/livez"] {
         assert_eq!(gateway.http(&format!("GET {path}"), "").await.0, 200, "{path}");
     }
+    for (path, text) in [
+        ("/readyz?verbose&exclude=data_corruption", "[+]serializable_read ok\n[+]linearizable_read ok\nok\n"),
+        ("/readyz/data_corruption?verbose=true", "[+]data_corruption ok\nok\n"),
+        ("/livez/serializable_read", "ok\n"),
+    ] {
+        assert_eq!(gateway.http(&format!("GET {path}"), "").await, (200, text.to_owned()));
+    }
     assert_eq!(
         gateway.call("maintenance/status", json!({})).await["errors"],
         json!(["memberID:7 alarm:NOSPACE "])
