@@ -5,17 +5,24 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
 
+import clickhouse
 import harness
+import libraries
+import monitors
+import spark
 from harness import security
 from kazoo.client import KazooClient
 from postgres import fail_over
+from servers import PORTS, LoginCluster
 
 BINARY, WORK = (Path(argument).resolve() for argument in sys.argv[1:3])
 HERE = Path(__file__).resolve().parent
 IS_FULL = os.environ.get("FLOTILLA_FULL_ROUNDS") == "1"
-PORTS = {"http": 9840, "peer": 9843, "zookeeper": 9846}
+# Has the packages of requirements.txt, which only the full rounds install.
+FULL_PYTHON = WORK / "zookeeper-python/bin/python"
 
 JARS = "zookeeper curator-client curator-framework curator-recipes curator-x-discovery guava slf4j-nop"
 JARS += " jackson-core jackson-databind jackson-annotations"
@@ -141,41 +148,17 @@ def check_tls_and_tokens():
         client.stop()
 
 
-def check_clickhouse():
-    """Two replicas of a table get each other's rows, and drop a repeated insert, also once a node is dead."""
-    with harness.Cluster(BINARY, PORTS) as cluster:
-        start(cluster)
-        one, two = (start_clickhouse(cluster, name) for name in ("one", "two"))
-        one("insert into t values ('2020-01-01', 1)")
-        harness.wait_for("the row arrives", lambda: two("select sum(n) from t") == "1")
-        cluster.nodes[1].stop()
-        for replica, number in [(two, 1), (two, 2), (one, 2), (one, 4)]:
-            harness.retry(lambda: replica(f"insert into t values ('2020-01-01', {number})"))  # noqa: B023 (called at once)
-        harness.wait_for("the rows arrive", lambda: [it("select sum(n) from t") for it in (one, two)] == ["7", "7"])
-
-
-def start_clickhouse(cluster, name):
-    """Returns what runs a query there."""
-    folder, ports = cluster.folder / name, {it: harness.free_port() for it in ("http", "tcp", "interserver_http")}
-    settings = {f"{listener}_port": port for listener, port in ports.items()}
-    settings |= {"listen_host": "127.0.0.1", "interserver_http_host": "127.0.0.1", "path": f"{folder}/"}
-    node_ports = [harness.tls_tunnel(cluster.port_of("zookeeper", node)) for node in cluster.ids]
-    nodes = (f"<node><host>127.0.0.1</host><port>{port}</port></node>" for port in node_ports)
-    login = f"<identity>any:{security.token()}</identity>" if security.token() else ""
-    settings |= {"zookeeper": "".join(nodes) + login, "logger": "<console>1</console><level>error</level>"}
-    user = "<password/><networks><ip>127.0.0.1</ip></networks><profile>default</profile><quota>default</quota>"
-    settings |= {"users": f"<default>{user}</default>", "profiles": "<default/>", "quotas": "<default/>"}
-    settings["mark_cache_size"] = 1 << 30
-    folder.mkdir()
-    (folder / "config.xml").write_text(f"<yandex>{''.join(f'<{k}>{v}</{k}>' for k, v in settings.items())}</yandex>")
-    cluster.start(harness.installed("clickhouse-server"), f"--config-file={folder}/config.xml")
-
-    def query(text):
-        return harness.fetch("POST", f"http://127.0.0.1:{ports['http']}/", text.encode()).decode().strip()
-
-    cluster.wait_until("ClickHouse is ready", lambda: harness.is_ok(f"http://127.0.0.1:{ports['http']}/ping"))
-    query(f"create table t (d Date, n UInt32) engine = ReplicatedMergeTree('/tables/t', '{name}', d, n, 8192)")
-    return query
+def check_tree_cache() -> None:
+    """Curator's TreeCache loads 100,000 znodes on one connection, and the nodes stay within 512 MiB."""
+    limit_bytes = 512 << 20
+    with LoginCluster(BINARY) as cluster:
+        cluster.serve(f"memory_bytes_max={limit_bytes}")
+        cluster.log_in("zookeeper")
+        words = [*JAVA, *java_tls(), HERE / "LargeTreeCache.java", cluster.connect_string(), "100000"]
+        subprocess.run(words, check=True, timeout=900)
+        peak_bytes = max(cluster.memory_bytes("VmHWM"))
+        print(f"zookeeper: the largest node peaked at {peak_bytes >> 20} MiB")
+        assert peak_bytes <= limit_bytes
 
 
 def check_patroni():
@@ -200,10 +183,31 @@ def check_kazoo():
     subprocess.run([sys.executable, "-B", "-m", "pytest", *words], cwd=WORK / "kazoo", env=environment, check=True)
 
 
+def on_login_cluster(check: Callable[..., None], *arguments: Path) -> Callable[[], None]:
+    def run() -> None:
+        with LoginCluster(BINARY) as cluster:
+            check(cluster, *arguments)
+
+    return run
+
+
 PARTS = {name.removeprefix("check_"): part for name, part in globals().items() if name.startswith("check_")}
+PARTS |= {
+    "clickhouse": on_login_cluster(clickhouse.move_replicated_table),
+    "keeper_map": on_login_cluster(clickhouse.move_keeper_map, FULL_PYTHON),
+    "spark_sasl": on_login_cluster(spark.fail_over_with_sasl, FULL_PYTHON),
+    "spark_certificate": on_login_cluster(spark.fail_over_with_certificate, FULL_PYTHON),
+    "aiozk": on_login_cluster(libraries.check_aiozk),
+    "aiozk_failover": on_login_cluster(libraries.check_aiozk_failover),
+    "node_client": on_login_cluster(libraries.check_node_client),
+    "kazoo_sasl": on_login_cluster(libraries.check_kazoo_sasl),
+    "solr_status": on_login_cluster(monitors.check_solr_status),
+    "zk_shell": on_login_cluster(monitors.check_zk_shell, FULL_PYTHON),
+}
+FULL_PARTS = {"tree_cache", "keeper_map", "spark_sasl", "spark_certificate", "aiozk_failover", "zk_shell"}
 
 if __name__ == "__main__":
-    for name in sys.argv[3:] or PARTS:
+    for name in sys.argv[3:] or [part for part in PARTS if IS_FULL or part not in FULL_PARTS]:
         began = time.monotonic()
         PARTS[name]()
         print(f"zookeeper: {name} passed in {time.monotonic() - began:.0f} s", flush=True)
