@@ -2,6 +2,8 @@
 
 mod activity;
 mod source;
+#[cfg(test)]
+mod tests;
 mod users;
 
 use crate::messages::{
@@ -18,6 +20,7 @@ use service_cli::arguments::parse_wait;
 use service_cli::terminal::print_note;
 use service_cli::{Failure, ResourceFlags, RouteCall};
 use source::{ImportSource, ResponseStream, SourceArgs};
+use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -40,27 +43,8 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the source must be at rest after the operator has asked for the switch.
 const IDLE_AFTER_ENTER: Duration = Duration::from_secs(2);
 
-/// Move from etcd to flotilla's etcd endpoint.
 #[derive(Debug, clap::Args)]
-pub(crate) struct EtcdArgs {
-    #[command(subcommand)]
-    action: EtcdAction,
-    #[command(flatten)]
-    flags: ResourceFlags,
-}
-
-#[derive(Debug, clap::Subcommand)]
-enum EtcdAction {
-    /// Copy a running etcd with its revisions and leases, and follow it until the switch
-    ///
-    /// The source is only read, and the tree serves no client until the command has succeeded. When it says that it follows, stop
-    /// the source's writers and press Enter. History and passwords are not copied, and leases restart their TTLs.
-    #[command(after_long_help = "Example:\n  flotilla etcd import old.internal:2379 --switch-when-idle 30s")]
-    Import(ImportArgs),
-}
-
-#[derive(Debug, clap::Args)]
-struct ImportArgs {
+pub(crate) struct ImportArgs {
     #[command(flatten)]
     source: SourceArgs,
     /// The tree to fill
@@ -81,11 +65,11 @@ struct Import {
     revision: i64,
     watch: Option<ResponseStream>,
     activity: SourceActivity,
+    /// The leases that the loader has, from all attempts to switch.
+    copied_leases: BTreeSet<i64>,
 }
 
-pub(crate) async fn run(
-    EtcdArgs { action: EtcdAction::Import(args), flags }: EtcdArgs,
-) -> Result<(), Failure> {
+pub(crate) async fn run(args: ImportArgs, flags: ResourceFlags) -> Result<(), Failure> {
     if args.switch_when_idle.is_none() && !std::io::stdin().is_terminal() {
         return Err(Failure::Usage("without a terminal, --switch-when-idle must say when to switch".into()));
     }
@@ -112,12 +96,18 @@ pub(crate) async fn run(
         "the tree {} serves no client until an import succeeds, or it is deleted",
         args.tree
     ));
-    let import =
-        Import { source, loader, revision: header.revision, watch: None, activity: SourceActivity::new() };
+    let import = Import::new(source, loader, header.revision);
     let users_without_password = import.run(&client, &tree, &args).await.map_err(|failure| {
         Failure::Failed(format!("{failure}; while `flotilla tree list` shows the tree as loading, it serves no client: import again, or delete it"))
     })?;
     let state = tree.state().await?;
+    if state.retention_ms > 0 {
+        print_note(&format!(
+            "the tree compacts its history after {} s, so a watcher that reconnects after a longer silence fails as compacted; if the source never compacted, run `flotilla tree set {} --retention forever`",
+            state.retention_ms / 1_000,
+            args.tree
+        ));
+    }
     let text = format!(
         "{} keys and {} leases are imported; the tree {} serves at revision {}",
         state.keys, state.leases, args.tree, state.revision
@@ -129,6 +119,17 @@ pub(crate) async fn run(
 }
 
 impl Import {
+    fn new(source: ImportSource, loader: TreeLoader, revision: i64) -> Self {
+        Self {
+            source,
+            loader,
+            revision,
+            watch: None,
+            activity: SourceActivity::new(),
+            copied_leases: BTreeSet::new(),
+        }
+    }
+
     /// Returns the users without a password.
     async fn run(mut self, client: &Client, tree: &Tree, args: &ImportArgs) -> Result<Vec<String>, Failure> {
         let idle = args.switch_when_idle;
@@ -147,6 +148,7 @@ impl Import {
             self.copy_leases().await?;
             // This deletes the keys of the leases that were not in the list any more. With no write since, all other keys have theirs.
             self.catch_up().await?;
+            self.expire_ended_leases().await?;
             if self.activity.is_idle_since(began) {
                 break (count_keys(&mut self.source, self.revision).await?.count.cast_unsigned(), names);
             }
@@ -280,10 +282,28 @@ impl Import {
         Ok(created)
     }
 
-    async fn copy_leases(&mut self) -> Result<(), Failure> {
+    async fn list_leases(&mut self) -> Result<BTreeSet<i64>, Failure> {
         let LeaseLeasesResponse { leases, .. } = self.source.call("Lease/LeaseLeases", &Empty {}).await?;
-        for id in leases.into_iter().map(|lease| lease.id) {
-            self.activity.record_live_lease(id);
+        let mut ids = BTreeSet::new();
+        for lease in leases {
+            self.activity.record_live_lease(lease.id);
+            ids.insert(lease.id);
+        }
+        Ok(ids)
+    }
+
+    /// A lease that has ended since it was copied must end at the switch, or its holder could renew it without its keys.
+    async fn expire_ended_leases(&mut self) -> Result<(), Failure> {
+        let live = self.list_leases().await?;
+        for id in self.copied_leases.difference(&live) {
+            self.loader.add_lease(*id, 0).await?;
+        }
+        Ok(())
+    }
+
+    async fn copy_leases(&mut self) -> Result<(), Failure> {
+        for id in self.list_leases().await? {
+            self.copied_leases.insert(id);
             let lease: LeaseResponse = self
                 .source
                 .call("Lease/LeaseTimeToLive", &LeaseTimeToLiveRequest { id, keys: false })

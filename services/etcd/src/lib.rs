@@ -11,10 +11,12 @@
 mod auth;
 mod authority;
 mod cluster;
+mod command;
 mod cut_off;
 mod election;
 mod endpoint;
 mod exchange;
+mod export;
 mod framing;
 #[cfg(any(debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
@@ -80,7 +82,12 @@ impl Service for Etcd {
     }
 
     fn commands(&self) -> Vec<CliCommand> {
-        vec![CliCommand::new("etcd", CommandHelpGroup::Services, "Import a running etcd", import::run)]
+        vec![CliCommand::new(
+            "etcd",
+            CommandHelpGroup::Services,
+            "Move from etcd, or back to it",
+            command::run,
+        )]
     }
 
     fn connect_hints(&self) -> Vec<ConnectHint> {

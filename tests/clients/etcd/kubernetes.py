@@ -18,6 +18,7 @@ from http.client import HTTPException, HTTPSConnection
 from pathlib import Path
 
 import harness
+from migration import move_to_etcd
 from servers import etcdctl, start_etcd, start_flotilla
 
 BINARY, PROGRAMS = (Path(argument).resolve() for argument in sys.argv[1:3])
@@ -302,7 +303,7 @@ def check_refusals(api, old_version):
 
 
 def check_import():
-    """The API server shows the same objects, with the same resource versions, on the copy."""
+    """The API server shows the same objects, with the same resource versions, on the copy, and back on etcd."""
     paths = [BLOBS, DEPLOYMENTS, f"{CORE}/configmaps", f"{CORE}/pods", f"{CORE}/events", "/api/v1/nodes"]
     paths += ["/api/v1/namespaces", "/apis/rbac.authorization.k8s.io/v1/clusterroles"]
     with EtcdNodes() as nodes:
@@ -321,6 +322,13 @@ def check_import():
         changed = new.retry("PUT", f"{CORE}/configmaps/map0", objects[2][0] | {"data": {"after": "the import"}})
         assert version(changed) > max(version(item) for items in objects for item in items)
         print(f"kubernetes: {keys} keys imported, {sum(map(len, objects))} objects compared")
+        if IS_FULL:
+            objects = [new.list(path) for path in paths]
+            new.process.stop()
+            back = ApiServer(nodes, f"--etcd-servers=http://{move_to_etcd(nodes)}")
+            assert [back.list(path) for path in paths] == objects
+            again = back.retry("PUT", f"{CORE}/configmaps/map0", changed | {"data": {"after": "the export"}})
+            assert version(again) > version(changed)
 
 
 if __name__ == "__main__":

@@ -40,6 +40,11 @@ pub(crate) async fn new_verifier(password: &str, hashed_password: &str) -> Resul
     Ok(PasswordVerifier::new(hash.get_cost(), hash.get_salt_raw(), &to_text(&hash), rand::random()))
 }
 
+/// What etcd itself would store.
+pub(crate) async fn hash_for_etcd(password: &str) -> Result<String, Status> {
+    Ok(to_text(&hash(password, COST, rand::random()).await?))
+}
+
 /// The user's login token, if the password is right.
 pub(super) async fn log_in(
     user: &str,
