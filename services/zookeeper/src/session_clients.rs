@@ -4,12 +4,10 @@ use crate::statistics::ConnectionRegistry;
 use axum::Json;
 use axum::extract::{Query, State};
 use client::TopologyNode;
-use common::task::join_all;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_host::{Failure, Host, Problem, Right, Routes};
+use service_host::{Host, Problem, Right, Routes};
 use std::time::Duration;
-use tokio::time::timeout;
 
 /// Their ids fit a URL.
 pub(crate) const SESSIONS_PER_SURVEY: usize = 200;
@@ -69,29 +67,18 @@ impl<'a> ClientLocator<'a> {
         let ids = Vec::from_iter(sessions.iter().map(|id| format!("{id:x}")));
         let (path, nodes) =
             (format!("/v1/zookeeper/clients?sessions={}", ids.join(",")), std::mem::take(&mut self.nodes));
-        let requests = Vec::from_iter(nodes.iter().map(|node| fetch_clients(self.host, &node.http, &path)));
-        let (replies, mut clients) = (join_all(requests).await, vec![None; sessions.len()]);
-        for (node, reply) in nodes.into_iter().zip(replies) {
-            match reply {
-                Ok(reply) => {
-                    clients.iter_mut().zip(reply).for_each(|(known, other)| keep_newer(known, other));
-                    self.nodes.push(node);
-                }
-                Err(error) => {
-                    self.warnings.push(format!("The clients of node {} are not included: {error}", node.id.0))
-                }
-            }
+        let survey =
+            self.host.survey_given_nodes::<Vec<Option<SessionClient>>>(nodes, &path, NODE_TIMEOUT).await;
+        let mut clients = vec![None; sessions.len()];
+        for (node, reply) in survey.replies {
+            clients.iter_mut().zip(reply).for_each(|(known, other)| keep_newer(known, other));
+            self.nodes.push(node);
+        }
+        for (node, reason) in survey.failures {
+            self.warnings.push(format!("The clients of node {} are not included: {reason}", node.id.0));
         }
         clients
     }
-}
-
-async fn fetch_clients(
-    host: &Host,
-    address: &str,
-    path: &str,
-) -> Result<Vec<Option<SessionClient>>, Failure> {
-    Ok(serde_json::from_slice(&timeout(NODE_TIMEOUT, host.look(address, path)).await??)?)
 }
 
 async fn get_clients(

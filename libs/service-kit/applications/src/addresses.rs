@@ -1,15 +1,12 @@
 //! Where clients reach each service. Only a node knows its own listeners, so a survey asks all of them.
 
-use client::{Error, NodeId, TopologyNode};
-use common::task::join_all;
+use client::{Error, NodeId};
 use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Host;
-use service_recipes::from_json;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::time::timeout;
 
 /// Less than a client's attempt timeout, so that one silent node does not make all others seem silent.
 const NODE_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -58,27 +55,19 @@ struct ServiceAddressCache(Mutex<BTreeMap<NodeId, Vec<ServiceAddress>>>);
 /// The addresses of all nodes, and the ids of those that did not answer. Their last known addresses come last.
 pub async fn survey_addresses(host: &Host) -> Result<(Vec<ServiceAddress>, Vec<u64>), Error> {
     let nodes = host.nodes().await?;
-    let answers = join_all(nodes.iter().map(|node| fetch_addresses(host, node))).await;
+    let survey =
+        host.survey_given_nodes::<Vec<ServiceAddress>>(nodes, "/v1/services/addresses", NODE_TIMEOUT).await;
+    let silent = Vec::from_iter(survey.failures.iter().map(|(node, _)| node.id.0));
     let cache = host.shared::<ServiceAddressCache>();
     let mut cache = cache.0.lock();
-    cache.retain(|id, _| nodes.iter().any(|node| node.id == *id));
-    let (mut addresses, mut silent) = (Vec::new(), Vec::new());
-    for (node, answer) in nodes.iter().zip(answers) {
-        match answer {
-            Some(answer) => {
-                addresses.extend_from_slice(&answer);
-                cache.insert(node.id, answer);
-            }
-            None => silent.push(node.id.0),
-        }
+    cache.retain(|id, _| silent.contains(&id.0));
+    let mut addresses = Vec::new();
+    for (node, reply) in survey.replies {
+        addresses.extend_from_slice(&reply);
+        cache.insert(node.id, reply);
     }
     addresses.extend(silent.iter().filter_map(|id| cache.get(&NodeId(*id))).flatten().cloned());
     Ok((addresses, silent))
-}
-
-async fn fetch_addresses(host: &Host, node: &TopologyNode) -> Option<Vec<ServiceAddress>> {
-    let body = timeout(NODE_TIMEOUT, host.look(&node.http, "/v1/services/addresses")).await.ok()?.ok()?;
-    from_json(&body)
 }
 
 /// The address of `service` on its node, which advertises `http`; `None` if no variable names that service.

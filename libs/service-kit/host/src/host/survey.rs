@@ -38,22 +38,32 @@ impl Host {
         &self,
         path: &str,
     ) -> Result<NodeSurvey<T>, client::Error> {
-        let nodes = self.nodes().await?;
+        Ok(self.survey_given_nodes(self.nodes().await?, path, NODE_TIMEOUT).await)
+    }
+
+    /// As [`survey_nodes`](Self::survey_nodes), but asks only `nodes`, and waits at most `time_limit`.
+    #[doc(hidden)]
+    pub async fn survey_given_nodes<T: DeserializeOwned>(
+        &self,
+        nodes: Vec<TopologyNode>,
+        path: &str,
+        time_limit: Duration,
+    ) -> NodeSurvey<T> {
         let bodies =
-            join_all(nodes.iter().map(|node| timeout(NODE_TIMEOUT, self.look(&node.http, path)))).await;
+            join_all(nodes.iter().map(|node| timeout(time_limit, self.look(&node.http, path)))).await;
         let mut survey = NodeSurvey { replies: Vec::new(), failures: Vec::new() };
         for (node, body) in nodes.into_iter().zip(bodies) {
             let reply = match body {
                 Ok(Ok(body)) => serde_json::from_slice(&body).map_err(|error| error.to_string()),
                 Ok(Err(error)) => Err(error.to_string()),
-                Err(_) => Err(format!("no response within {} s", NODE_TIMEOUT.as_secs())),
+                Err(_) => Err(format!("no response within {} s", time_limit.as_secs_f64())),
             };
             match reply {
                 Ok(reply) => survey.replies.push((node, reply)),
                 Err(reason) => survey.failures.push((node, reason)),
             }
         }
-        Ok(survey)
+        survey
     }
 }
 
