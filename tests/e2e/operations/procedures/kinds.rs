@@ -1,5 +1,6 @@
 //! The kinds of data. To add one, implement [`Kind`] and list it in [`ALL`]: every procedure then covers it.
 
+mod applications;
 mod balancer;
 mod caches;
 mod certificates;
@@ -24,7 +25,7 @@ pub use keys::USER_SPACE;
 pub use kind::{Items, Kind};
 pub use public_reads::check_s3_refusals;
 
-pub const ALL: [&dyn Kind; 22] = [
+pub const ALL: [&dyn Kind; 23] = [
     &keys::Keys,
     &files::Files,
     &versions::Versions,
@@ -47,4 +48,5 @@ pub const ALL: [&dyn Kind; 22] = [
     &documents::SUBSCRIPTIONS,
     &balancer::Balancer,
     &certificates::Certificates,
+    &applications::ApplicationRecords,
 ];
