@@ -7,7 +7,7 @@ use crate::commands::kv::{ask_confirmation, require_terminal};
 use crate::commands::token::finish_rotation_call;
 use access::ServiceScope;
 use applications::{
-    Application, ApplicationAdmin, ApplicationChange, ApplicationState, parse_application_name,
+    Application, ApplicationAdminClient, ApplicationChange, ApplicationState, parse_application_name,
     parse_bucket_suffix, parse_domain,
 };
 use client::Client;
@@ -178,7 +178,7 @@ pub(crate) async fn run(AppArgs { nodes, output, command }: AppArgs) -> Result<(
     let report = match command {
         AppCommand::Create(args) => create(client, &nodes, args).await?,
         AppCommand::List => list(client).await?,
-        AppCommand::Show { name } => describe(ApplicationAdmin::new(client, &name)?, None).await?,
+        AppCommand::Show { name } => describe(ApplicationAdminClient::new(client, &name)?, None).await?,
         AppCommand::Edit(args) => edit(client, args).await?,
         AppCommand::Rotate { name, finish: true, .. } => finish_rotation(client, &nodes, &name).await?,
         AppCommand::Rotate { name, keep, finish: false } => rotate(client, &nodes, &name, keep).await?,
@@ -208,7 +208,7 @@ fn refuse_application_profile() -> Result<(), Failure> {
 async fn create(client: &Client, nodes: &NodesFlag, args: AppCreateArgs) -> Result<AppReport, Failure> {
     let name = &args.resources.name;
     let (admin, profile) =
-        (ApplicationAdmin::new(client, name)?, ApplicationProfile::new(client, nodes, name)?);
+        (ApplicationAdminClient::new(client, name)?, ApplicationProfile::new(client, nodes, name)?);
     let change =
         ApplicationChange { needs_redis: !args.no_redis, adopts_data: args.adopt, ..args.resources.change() };
     let application = admin.begin_creation(&change).await?;
@@ -245,7 +245,7 @@ async fn list(client: &Client) -> Result<AppReport, Failure> {
 
 async fn edit(client: &Client, args: AppEditArgs) -> Result<AppReport, Failure> {
     let AppEditArgs { resources, remove_domain, redis, add_scope, remove_scope } = args;
-    let admin = ApplicationAdmin::new(client, &resources.name)?;
+    let admin = ApplicationAdminClient::new(client, &resources.name)?;
     let domains = admin.record().await?.domains;
     // No error, because an interrupted command must be repeatable.
     for host in remove_domain.iter().filter(|host| !domains.contains(host)) {
@@ -267,7 +267,7 @@ async fn rotate(
     keep: Duration,
 ) -> Result<AppReport, Failure> {
     let (admin, profile) =
-        (ApplicationAdmin::new(client, name)?, ApplicationProfile::new(client, nodes, name)?);
+        (ApplicationAdminClient::new(client, name)?, ApplicationProfile::new(client, nodes, name)?);
     admin.record().await?;
     profile.check_writable()?;
     let token = admin.rotate(keep).await?;
@@ -282,7 +282,7 @@ async fn rotate(
 }
 
 async fn finish_rotation(client: &Client, nodes: &NodesFlag, name: &str) -> Result<AppReport, Failure> {
-    ApplicationAdmin::new(client, name)?.record().await?;
+    ApplicationAdminClient::new(client, name)?.record().await?;
     let token = ApplicationProfile::new(client, nodes, name)?.stored_token()?.ok_or_else(|| {
         Failure::Failed(format!(
             "this machine has no profile of {name}: if its programs have the latest secret, run `flotilla token rotate {name} --finish`"
@@ -293,7 +293,7 @@ async fn finish_rotation(client: &Client, nodes: &NodesFlag, name: &str) -> Resu
 }
 
 async fn delete(client: &Client, nodes: &NodesFlag, name: &str, yes: bool) -> Result<AppReport, Failure> {
-    let admin = ApplicationAdmin::new(client, name)?;
+    let admin = ApplicationAdminClient::new(client, name)?;
     if !yes {
         admin.record().await?;
         require_terminal(format!("the token and the routes of {name}"))?;
@@ -310,7 +310,7 @@ async fn delete(client: &Client, nodes: &NodesFlag, name: &str, yes: bool) -> Re
     Ok(AppReport { text, json: json!({"name": name, "remaining": data}) })
 }
 
-async fn describe(admin: ApplicationAdmin<'_>, profile: Option<&Path>) -> Result<AppReport, Failure> {
+async fn describe(admin: ApplicationAdminClient<'_>, profile: Option<&Path>) -> Result<AppReport, Failure> {
     let (application, scopes) = (admin.record().await?, admin.scopes().await?.unwrap_or_default());
     if scopes.is_empty() {
         print_note(&format!(

@@ -15,7 +15,7 @@ use leaf::Leaf;
 use packed_keys::PackedKeys;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
-use trees::SkipRule;
+use trees::ScanSkipRule;
 
 const LEAVES_MAX: usize = 128;
 
@@ -171,7 +171,7 @@ impl KeyIndex {
     }
 
     /// See [`trees::OrderedRecords::skip_records`].
-    pub(super) fn skip_keys(&self, from: &[u8], revision: u64, rule: &mut SkipRule<'_>) -> Option<&[u8]> {
+    pub(super) fn skip_keys(&self, from: &[u8], revision: u64, rule: &mut ScanSkipRule<'_>) -> Option<&[u8]> {
         let mut at = self.locate(from).unwrap_or_else(|absent| absent);
         loop {
             let branch = self.root.children.get(at.branch)?;

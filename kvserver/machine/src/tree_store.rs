@@ -263,7 +263,7 @@ impl OrderedRecords for SpaceShardKeyMap {
         &'a self,
         from: &'a [u8],
         revision: u64,
-        rule: &mut trees::SkipRule<'_>,
+        rule: &mut trees::ScanSkipRule<'_>,
     ) -> Option<&'a [u8]> {
         self.index().skip_keys(from, revision, rule)
     }

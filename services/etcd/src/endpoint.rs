@@ -1,15 +1,15 @@
 //! What the calls at one port of a node share.
 
-use crate::auth::policy_cache::PolicyCache;
+use crate::auth::policy_cache::AccessPolicyCache;
 use crate::cut_off::DismissedClients;
 use crate::messages::{HeaderResponse, ResponseHeader};
-use crate::monitoring_state::MonitoringState;
+use crate::monitoring_state::EtcdMonitoringState;
 use crate::settings::{
     CLIENT_AUTHORITY, LOGIN_TTL_MS, PROGRESS_INTERVAL_MS, PUBLIC_MEMBER_LIST, REQUEST_BYTES_MAX,
     RequestSizeLimit, TXN_OPS_MAX, TreePort, WATCH_BYTES_MAX,
 };
 use crate::status::Status;
-use access::etcd::{EtcdClient, EtcdLoginActivity, EtcdRights, EtcdUserClaim, KeyRangeAccess};
+use access::etcd::{EtcdCallCredentials, EtcdLoginActivity, EtcdRights, EtcdUserClaim, KeyRangeAccess};
 use access::{MemoryAccount, MemoryClass, PermissionTarget, TokenMode};
 use client::tree::{ChangeDetail, Tree, TreeState};
 use client::{Client, Consistency};
@@ -40,7 +40,7 @@ pub(crate) struct EtcdEndpoint {
     pub(crate) hub: WatchHub,
     pub(crate) watch_metrics: WatchMetrics,
     pub(crate) client_authority: Option<ClientAuthority>,
-    pub(crate) policy: Arc<PolicyCache>,
+    pub(crate) policy: Arc<AccessPolicyCache>,
     pub(crate) logins: Mutex<EtcdLoginActivity>,
     pub(crate) has_public_member_list: bool,
     pub(crate) progress_interval: Duration,
@@ -48,7 +48,7 @@ pub(crate) struct EtcdEndpoint {
     pub(crate) txn_ops_max: usize,
     pub(crate) request_memory: MemoryAccount,
     pub(crate) response_memory: MemoryAccount,
-    pub(crate) monitoring: MonitoringState,
+    pub(crate) monitoring: EtcdMonitoringState,
     pub(crate) dismissed_clients: DismissedClients,
     cluster_id: OnceLock<u64>,
     /// The highest revision in a response of this node.
@@ -58,7 +58,7 @@ pub(crate) struct EtcdEndpoint {
 /// The endpoint, for an admitted client.
 pub(crate) struct Call<'a> {
     pub(crate) endpoint: &'a EtcdEndpoint,
-    pub(crate) client: &'a EtcdClient,
+    pub(crate) client: &'a EtcdCallCredentials,
     /// The client's address.
     pub(crate) peer: SocketAddr,
     /// Whether its streams must end when the node loses touch with the tree's leader.
@@ -91,7 +91,7 @@ impl EtcdEndpoint {
             watch_metrics: metrics,
             tree,
             client_authority: host.client_authority(&CLIENT_AUTHORITY),
-            policy: PolicyCache::new(host, port.tree, REQUEST_TIMEOUT),
+            policy: AccessPolicyCache::new(host, port.tree, REQUEST_TIMEOUT),
             logins: Mutex::new(EtcdLoginActivity::new(host.custom_setting(&LOGIN_TTL_MS))),
             has_public_member_list: host.custom_setting(&PUBLIC_MEMBER_LIST),
             progress_interval: Duration::from_millis(host.custom_setting(&PROGRESS_INTERVAL_MS)),
@@ -99,7 +99,7 @@ impl EtcdEndpoint {
             txn_ops_max: host.custom_setting(&TXN_OPS_MAX),
             request_memory: host.memory().account("etcd requests", MemoryClass::Write),
             response_memory: host.memory().account("etcd responses", MemoryClass::Read),
-            monitoring: MonitoringState::default(),
+            monitoring: EtcdMonitoringState::default(),
             dismissed_clients: DismissedClients::default(),
             cluster_id: OnceLock::new(),
             served_revision: AtomicU64::new(0),
@@ -113,7 +113,7 @@ impl EtcdEndpoint {
     /// Rights that `may_be_stale` are known without a quorum.
     pub(crate) async fn rights_of(
         &self,
-        client: &EtcdClient,
+        client: &EtcdCallCredentials,
         may_be_stale: bool,
     ) -> Result<EtcdRights, Status> {
         if client.has_token() {

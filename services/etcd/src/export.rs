@@ -7,7 +7,7 @@ mod sorter;
 mod tests;
 
 use crate::auth::passwords::hash_for_etcd;
-use crate::auth::record::UserRecord;
+use crate::auth::record::UserDirectoryRecord;
 use crate::settings::MAIN_PORT;
 use access::etcd::{EtcdUserDirectory, ROOT};
 use bytes::Bytes;
@@ -99,7 +99,7 @@ async fn read_directory(client: &Client, args: &ExportArgs) -> Result<EtcdUserDi
     if args.skip_users {
         return Ok(EtcdUserDirectory::default());
     }
-    let record = UserRecord::new(client, &args.tree, Consistency::Linearizable);
+    let record = UserDirectoryRecord::new(client, &args.tree, Consistency::Linearizable);
     match record.read().await {
         Err(Error::Rejected { code: Code::Forbidden, .. }) => Err(Failure::Failed(
             "exporting users and roles needs an admin's token; --skip-users leaves them out".into(),

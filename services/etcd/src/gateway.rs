@@ -1,6 +1,6 @@
 //! The same methods as JSON over HTTP/1.1, and the paths that probes ask.
 
-use crate::auth::admission::ConnectionTrust;
+use crate::auth::admission::ConnectionCredentials;
 use crate::cluster::{CLUSTER_VERSION, SERVER_VERSION};
 use crate::endpoint::{Call, EtcdEndpoint};
 use crate::exchange::{Requests, ResponsePiece, ResponseSink, Responses};
@@ -10,7 +10,7 @@ use crate::probes::{report_checks, report_health};
 use crate::status::Status;
 use crate::{cut_off, metrics};
 use access::BudgetHolder;
-use access::etcd::EtcdClient;
+use access::etcd::EtcdCallCredentials;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::Uri;
@@ -94,10 +94,10 @@ async fn serve_call(
     if endpoint.host.is_cut_off() && !method.is_diagnostic() {
         return Ok(cut_off::broken_response());
     }
-    let mut client = EtcdClient::default();
+    let mut client = EtcdCallCredentials::default();
     if method.kind != MethodKind::Login {
         let (certificate, headers) = (request.extensions().get::<tls::ClientIdentity>(), request.headers());
-        let trust = ConnectionTrust::new(&endpoint, certificate, authorizer.allows_anonymous());
+        let trust = ConnectionCredentials::new(&endpoint, certificate, authorizer.allows_anonymous());
         client = trust.admit(&endpoint, method.name(), headers).await?;
         authorizer.authorize(client.admitted_caller())?;
     }
@@ -119,7 +119,7 @@ fn run_call(
     method: &'static Method,
     endpoint: Arc<EtcdEndpoint>,
     peer: SocketAddr,
-    (client, authorizer): (EtcdClient, RequestAuthorizer),
+    (client, authorizer): (EtcdCallCredentials, RequestAuthorizer),
     request: Request,
 ) -> impl Stream<Item = Result<ResponsePiece, Status>> {
     let (sender, mut receiver) = mpsc::channel(1);

@@ -1,13 +1,13 @@
 //! gRPC on one HTTP/2 connection. Its calls run in the connection's task, so replies that are ready together leave in one write.
 
-use crate::auth::admission::ConnectionTrust;
+use crate::auth::admission::ConnectionCredentials;
 use crate::authority::AuthorityMendingStream;
 use crate::endpoint::{Call, EtcdEndpoint};
 use crate::exchange::{Requests, ResponsePiece, ResponseSink, Responses};
 use crate::framing::Encoding;
 use crate::methods::{METHODS, Method, MethodKind, unknown_method};
 use crate::status::{GrpcCode, Status};
-use access::etcd::EtcdClient;
+use access::etcd::EtcdCallCredentials;
 use access::{BudgetHolder, MemoryAccount};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
@@ -52,7 +52,7 @@ struct GrpcConnection {
     endpoint: Arc<EtcdEndpoint>,
     peer: SocketAddr,
     auth: ConnectionAuth,
-    trust: ConnectionTrust,
+    trust: ConnectionCredentials,
     is_authenticated: AtomicBool,
     holder: BudgetHolder,
     /// The calls that are sending. They share the holder's pace, which starts anew when a message finds no other.
@@ -131,7 +131,7 @@ pub(crate) fn poll_piece(
 impl GrpcConnection {
     fn new(endpoint: Arc<EtcdEndpoint>, socket: &Connection) -> Self {
         let (auth, holder) = (socket.pass(), socket.holder().clone());
-        let trust = ConnectionTrust::new(&endpoint, socket.client_identity().as_ref(), auth.is_good());
+        let trust = ConnectionCredentials::new(&endpoint, socket.client_identity().as_ref(), auth.is_good());
         Self {
             is_authenticated: AtomicBool::new(!trust.needs_token()),
             response_memory: endpoint.response_memory.with_holder(&holder),
@@ -219,9 +219,9 @@ impl GrpcConnection {
         response.finish(StatusCode::OK, result);
     }
 
-    async fn admit(&self, method: &Method, headers: HeaderMap) -> Result<EtcdClient, Status> {
+    async fn admit(&self, method: &Method, headers: HeaderMap) -> Result<EtcdCallCredentials, Status> {
         if method.kind == MethodKind::Login {
-            return Ok(EtcdClient::default());
+            return Ok(EtcdCallCredentials::default());
         }
         let client = self.trust.admit(&self.endpoint, method.name(), &headers).await?;
         self.auth.authorize_request(client.admitted_caller())?;

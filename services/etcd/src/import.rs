@@ -11,7 +11,7 @@ use crate::messages::{
     WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use crate::settings::MAIN_PORT;
-use activity::SourceActivity;
+use activity::ImportSourceActivity;
 use bytes::Bytes;
 use client::Client;
 use client::tree::{Tree, TreeError, TreeLoader, TreeRefusal};
@@ -64,7 +64,7 @@ struct Import {
     /// The source's revision that the loader has.
     revision: i64,
     watch: Option<ResponseStream>,
-    activity: SourceActivity,
+    activity: ImportSourceActivity,
     /// The leases that the loader has, from all attempts to switch.
     copied_leases: BTreeSet<i64>,
 }
@@ -125,7 +125,7 @@ impl Import {
             loader,
             revision,
             watch: None,
-            activity: SourceActivity::new(),
+            activity: ImportSourceActivity::new(),
             copied_leases: BTreeSet::new(),
         }
     }
@@ -140,7 +140,7 @@ impl Import {
         if idle.is_none() {
             self.follow_until_enter().await?;
         }
-        self.activity = SourceActivity::new();
+        self.activity = ImportSourceActivity::new();
         let (expected, users_without_password) = loop {
             self.follow_until_idle(idle.unwrap_or(IDLE_AFTER_ENTER)).await?;
             let began = Instant::now();

@@ -22,7 +22,7 @@ const NODE_METRICS: [(&str, &str); 5] = [
 
 const WRITE_METHODS: [&str; 6] = ["Put", "Txn", "DeleteRange", "Compact", "LeaseGrant", "LeaseRevoke"];
 
-type MethodLabels = [(&'static str, &'static str); 3];
+type GrpcMethodLabels = [(&'static str, &'static str); 3];
 
 pub(crate) async fn render_page(endpoint: &EtcdEndpoint) -> Result<String, Status> {
     let mut page = MetricsText::default();
@@ -145,7 +145,7 @@ fn write_call_metrics(endpoint: &EtcdEndpoint, page: &mut MetricsText) {
     }
 }
 
-fn write_latencies(labels: MethodLabels, counters: &MethodCallCounters, page: &mut MetricsText) {
+fn write_latencies(labels: GrpcMethodLabels, counters: &MethodCallCounters, page: &mut MetricsText) {
     let ([method, service, kind], mut total) = (labels, 0_u64);
     for (at, count) in counters.by_latency.iter().enumerate() {
         total += count.load(Relaxed);
@@ -161,7 +161,7 @@ fn write_latencies(labels: MethodLabels, counters: &MethodCallCounters, page: &m
     page.sample("grpc_server_handling_seconds_count", &labels, total);
 }
 
-fn labels_of(method: &Method) -> MethodLabels {
+fn labels_of(method: &Method) -> GrpcMethodLabels {
     let kind = match method.kind {
         _ if matches!(method.name(), "Observe" | "HealthWatch") => "server_stream",
         MethodKind::Stream => "bidi_stream",

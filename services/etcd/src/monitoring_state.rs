@@ -36,7 +36,7 @@ pub(crate) const LATENCY_BOUNDS_MS: [u32; 11] = [5, 10, 25, 50, 100, 250, 500, 1
 pub(crate) type SharedHealthResult = tokio::sync::Mutex<Option<(Instant, bool)>>;
 
 #[derive(Default)]
-pub(crate) struct MonitoringState {
+pub(crate) struct EtcdMonitoringState {
     /// For each of the API's methods.
     pub(crate) calls: OnceLock<Vec<MethodCallCounters>>,
     pub(crate) readiness: SharedHealthResult,

@@ -18,11 +18,11 @@ use crate::operations::is_write;
 use crate::refusals::{FRAME_LENGTH, NO_TOKEN, refuse};
 use crate::session::Session;
 use crate::socket::FramedSocket;
-use crate::statistics::LastReply;
+use crate::statistics::LastSessionReply;
 use crate::watches::WatchSet;
 use access::MemoryAccount;
 use futures_util::FutureExt;
-use pipeline::{BURST_GAP, PreviousBatch, is_batchable};
+use pipeline::{BURST_GAP, PreviousWriteBatch, is_batchable};
 use read_kinds::{is_linearizable, is_read};
 use service_host::{Connection, ConnectionAuth, Failure, PermissionTarget, Right};
 use set_watches::WatchRestorer;
@@ -53,7 +53,7 @@ struct ClientConnection<'a> {
     response_memory: MemoryAccount,
     /// The most writes in the next command.
     write_batch_max: usize,
-    previous_batch: PreviousBatch,
+    previous_batch: PreviousWriteBatch,
     peer: SocketAddr,
     /// The opcodes and errors of the requests that the current step has answered, which are the first of the queue.
     answered: Vec<(i32, Option<ErrorCode>)>,
@@ -105,7 +105,7 @@ pub(crate) async fn serve(
         link: SessionLink::new(socket, session, &endpoint.tree),
         response_memory,
         write_batch_max: BATCH_REQUESTS_MAX,
-        previous_batch: PreviousBatch::default(),
+        previous_batch: PreviousWriteBatch::default(),
         peer,
         answered: Vec::new(),
     };
@@ -271,7 +271,7 @@ impl ClientConnection<'_> {
     fn record_step(&self, queue: &[QueuedRequest], began: Instant, ended: Instant) {
         self.endpoint.statistics.record(&self.answered, ended - began);
         if let Some((queued, &(opcode, _))) = queue.iter().zip(&self.answered).next_back() {
-            let reply = LastReply { opcode, zxid: self.link.session.floor, at: ended };
+            let reply = LastSessionReply { opcode, zxid: self.link.session.floor, at: ended };
             self.link.socket.statistics.record_step(queued.xid, reply, self.answered.len(), ended - began);
             if matches!(queued.request, Some(Request::Auth { .. })) {
                 self.publish_identity();

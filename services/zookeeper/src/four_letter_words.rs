@@ -7,9 +7,9 @@ mod listings;
 mod server_report;
 
 use crate::endpoint::ZooKeeperEndpoint;
-use crate::settings::{PUBLIC_WORDS, PublicWords, WORDS};
+use crate::settings::{PUBLIC_WORDS, PublicFourLetterWords, WORDS};
 use access::TokenMode;
-use server_report::{ServerReport, VERSION, version_line};
+use server_report::{VERSION, ZooKeeperServerReport, version_line};
 use service_host::{Caller, Connection, ConnectionAuth, Failure, PermissionTarget, Right};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -56,7 +56,7 @@ fn check_access(endpoint: &ZooKeeperEndpoint, auth: &ConnectionAuth, word: &str)
     match word {
         "ruok" | "isro" | "envi" => Ok(()),
         _ if !WORDS.contains(&word) => Err("it is not in the whitelist"),
-        _ if endpoint.host.custom_setting::<PublicWords>(&PUBLIC_WORDS).contains(word) => Ok(()),
+        _ if endpoint.host.custom_setting::<PublicFourLetterWords>(&PUBLIC_WORDS).contains(word) => Ok(()),
         _ if !auth.is_good() => Err(
             "it needs a token: send the line `auth TOKEN` first, or add it to services.zookeeper.public_words",
         ),
@@ -84,13 +84,13 @@ async fn execute(
         "isro" => "rw".into(),
         "envi" => format!("Environment:\nzookeeper.version={VERSION}\n"),
         "conf" => server_report::format_configuration(endpoint, output.local()?, output.is_secure()),
-        "mntr" => ServerReport::gather(endpoint).await?.format_metrics(endpoint).await?,
+        "mntr" => ZooKeeperServerReport::gather(endpoint).await?.format_metrics(endpoint).await?,
         "srvr" => {
-            let summary = ServerReport::gather(endpoint).await?.format_summary();
+            let summary = ZooKeeperServerReport::gather(endpoint).await?.format_summary();
             format!("{}{summary}", version_line())
         }
         "stat" => {
-            let summary = ServerReport::gather(endpoint).await?.format_summary();
+            let summary = ZooKeeperServerReport::gather(endpoint).await?.format_summary();
             output.write_all(format!("{}Clients:\n", version_line()).as_bytes()).await?;
             listings::send_connections(endpoint, None, output).await?;
             format!("\n{summary}")

@@ -36,7 +36,7 @@ struct SessionClientsQuery {
 }
 
 /// Asks all nodes. One that fails is not asked again, so it delays a long listing once.
-pub(crate) struct ClientLocator<'a> {
+pub(crate) struct SessionClientLocator<'a> {
     host: &'a Host,
     nodes: Vec<TopologyNode>,
     /// A sentence for each node that has failed.
@@ -57,7 +57,7 @@ pub(crate) fn parse_session(hexadecimal: &str) -> Option<i64> {
     i64::from_str_radix(hexadecimal.trim().trim_start_matches("0x"), 16).ok().filter(|id| *id > 0)
 }
 
-impl<'a> ClientLocator<'a> {
+impl<'a> SessionClientLocator<'a> {
     pub(crate) async fn new(host: &'a Host) -> Result<Self, client::Error> {
         Ok(Self { host, nodes: host.nodes().await?, warnings: Vec::new() })
     }

@@ -27,7 +27,7 @@ pub(crate) const WORDS: [&str; 14] = [
     "wchs",
 ];
 
-pub(crate) const PUBLIC_WORDS: CustomSetting = CustomSetting::new::<PublicWords>(
+pub(crate) const PUBLIC_WORDS: CustomSetting = CustomSetting::new::<PublicFourLetterWords>(
     "public_words",
     "",
     "The four-letter words that need no token, beside ruok, isro and envi: a list with commas, or * for all.",
@@ -66,15 +66,15 @@ pub(crate) struct SessionTimeout(pub(crate) u32);
 
 pub(crate) struct SuperDigest(pub(crate) Option<String>);
 
-pub(crate) struct PublicWords(Vec<String>);
+pub(crate) struct PublicFourLetterWords(Vec<String>);
 
-impl PublicWords {
+impl PublicFourLetterWords {
     pub(crate) fn contains(&self, word: &str) -> bool {
         self.0.iter().any(|listed| listed == word || listed == "*")
     }
 }
 
-impl FromStr for PublicWords {
+impl FromStr for PublicFourLetterWords {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {

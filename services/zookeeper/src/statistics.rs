@@ -47,12 +47,12 @@ pub(crate) struct SessionActivity {
     pub(crate) identity: String,
     /// Pings and logins, whose xids are negative, do not count.
     pub(crate) last_xid: i32,
-    pub(crate) last_reply: Option<LastReply>,
+    pub(crate) last_reply: Option<LastSessionReply>,
     pub(crate) latency: LatencySummary,
 }
 
 #[derive(Clone, Copy)]
-pub(crate) struct LastReply {
+pub(crate) struct LastSessionReply {
     pub(crate) opcode: i32,
     pub(crate) zxid: u64,
     pub(crate) at: Instant,
@@ -204,7 +204,13 @@ impl ConnectionStatistics {
             escape_line(names.join(" ")).chars().take(IDENTITY_CHARS_MAX).collect();
     }
 
-    pub(crate) fn record_step(&self, last_xid: i32, reply: LastReply, requests: usize, latency: Duration) {
+    pub(crate) fn record_step(
+        &self,
+        last_xid: i32,
+        reply: LastSessionReply,
+        requests: usize,
+        latency: Duration,
+    ) {
         let mut activity = self.activity.lock();
         if last_xid >= 0 {
             activity.last_xid = last_xid;

@@ -27,14 +27,14 @@ s3() {
 "#;
 
 /// The admin's command line, with profiles of its own.
-struct AdminMachine {
+struct AdminCli {
     cli: Cli,
     /// The flags for the admin's token and CA.
     flags: String,
     home: ScratchDir,
 }
 
-impl AdminMachine {
+impl AdminCli {
     async fn run(&self, line: &str) -> Run {
         output(self.cli.command(&format!("{line} {}", self.flags)).env("XDG_CONFIG_HOME", self.home.root()))
             .await
@@ -77,7 +77,7 @@ async fn statuses(dotenv: &str, requests: &str) -> String {
     output(bash.arg("-uc").arg([dotenv, REQUESTS, requests].concat())).await.all_text().trim().to_owned()
 }
 
-async fn start_secure_cluster() -> (Cluster, AdminMachine) {
+async fn start_secure_cluster() -> (Cluster, AdminCli) {
     let home = ScratchDir::new();
     certify(home.root()).await;
     let file = Some(configure_tls(home.root(), "required"));
@@ -99,7 +99,7 @@ async fn start_secure_cluster() -> (Cluster, AdminMachine) {
         cli.expect(0, &format!("ready --timeout 60s {flags}")).await;
         until("the node knows the admin", async || cli.run(&line).await.status.success()).await;
     }
-    let admin = AdminMachine { cli: cluster.cli(), flags, home };
+    let admin = AdminCli { cli: cluster.cli(), flags, home };
     (cluster, admin)
 }
 
@@ -197,7 +197,7 @@ async fn applications_are_isolated_from_creation_to_deletion() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_application_inherits_no_settings_or_tokens() {
     let mut dev = DevCluster::start(&["--nodes", "1", "--only", "redis"]).await;
-    let admin = AdminMachine { cli: dev.cli(1), flags: String::new(), home: ScratchDir::new() };
+    let admin = AdminCli { cli: dev.cli(1), flags: String::new(), home: ScratchDir::new() };
     admin.json("app create cache").await;
     assert_eq!(admin.redis("cache").await.call("CONFIG SET maxmemory-policy allkeys-lru").await, "+OK");
     for database in 2..=15 {
@@ -232,7 +232,7 @@ async fn an_application_inherits_no_settings_or_tokens() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_creation_is_finished_by_repeating_it() {
     let mut dev = DevCluster::start(&["--nodes", "1", "--only", "redis"]).await;
-    let admin = AdminMachine { cli: dev.cli(1), flags: String::new(), home: ScratchDir::new() };
+    let admin = AdminCli { cli: dev.cli(1), flags: String::new(), home: ScratchDir::new() };
     admin.json("space create redis.1").await;
     admin.run("app create shop --domain shop.test").await.expect(1, &["balancer"]);
     // A file is in the way of the profiles' folder.

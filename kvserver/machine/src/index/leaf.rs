@@ -1,7 +1,7 @@
 //! Up to 64 neighbouring keys with their entries, and a bit per key for eviction.
 
 use super::packed_keys::{self, PackedKeys};
-use super::skip_marks::SkipMarks;
+use super::skip_marks::ScanSkipMarks;
 use crate::value::VersionedValue;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -20,7 +20,7 @@ pub(super) struct Leaf {
     evictable: u64,
     /// The entries that were used since the clock's hand passed. Readers set these under a shared lock.
     used: AtomicU64,
-    pub(super) skipped: SkipMarks,
+    pub(super) skipped: ScanSkipMarks,
 }
 
 impl Leaf {

@@ -5,14 +5,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// See the [module](self).
 #[derive(Debug, Default)]
-pub(super) struct SkipMarks {
+pub(super) struct ScanSkipMarks {
     /// A bit for each entry.
     slots: AtomicU64,
     /// All marks hold from this revision on. It is raised before a mark is set, and read after the marks.
     since: AtomicU64,
 }
 
-impl SkipMarks {
+impl ScanSkipMarks {
     /// The marks that hold at `revision`.
     pub(super) fn slots_at(&self, revision: u64) -> u64 {
         let slots = self.slots.load(Ordering::Acquire);

@@ -6,7 +6,7 @@ use crate::index::IndexEntry;
 use crate::keys::SpaceShardKeyMap;
 use std::cell::Cell;
 use trees::{
-    HistoryPosition, Instruction, KeyRange, OrderedRecords, QueryKind, RawRecord, SkipRule, TreeCommand,
+    HistoryPosition, Instruction, KeyRange, OrderedRecords, QueryKind, RawRecord, ScanSkipRule, TreeCommand,
     TreeQuery,
 };
 
@@ -35,7 +35,7 @@ impl<'s> OrderedRecords for CountedRecords<'s> {
         &'a self,
         from: &'a [u8],
         revision: u64,
-        rule: &mut SkipRule<'_>,
+        rule: &mut ScanSkipRule<'_>,
     ) -> Option<&'a [u8]> {
         if !self.may_skip {
             return Some(from);

@@ -19,4 +19,4 @@ pub use error::EtcdAuthError;
 pub use expiry::EtcdLoginActivity;
 pub use password::{EtcdLoginToken, EtcdUserClaim, PasswordVerifier};
 pub use ranges::{KeyRangeAccess, KeyRangePermission};
-pub use rights::{EtcdAccessPolicy, EtcdClient, EtcdRights, check_open_without_token};
+pub use rights::{EtcdAccessPolicy, EtcdCallCredentials, EtcdRights, check_open_without_token};

@@ -103,7 +103,7 @@ pub enum TreeCommand<'a> {
     CopyValues(Vec<KeyRange<&'a [u8]>>),
     /// A transaction that depends on values. It is refused as changed only if a copy is missing.
     #[doc(hidden)]
-    ValueTransaction(Vec<Instruction<'a>>, Vec<ValueUse<'a>>),
+    ValueTransaction(Vec<Instruction<'a>>, Vec<StoredValueDependency<'a>>),
 }
 
 /// A step of a transaction. Branches only skip forward, so nesting needs no recursion.
@@ -159,7 +159,7 @@ pub struct Comparison<'a> {
 /// An instruction that depends on values. For keys that were written after the read, the tree uses its copies of their values.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
-pub struct ValueUse<'a> {
+pub struct StoredValueDependency<'a> {
     /// The index of an `If`, or of a `Put` that keeps its key's value.
     pub instruction: usize,
     /// The revision of the read.

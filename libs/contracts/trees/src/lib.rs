@@ -37,7 +37,7 @@ pub mod znodes;
 
 pub use command::{Comparison, Instruction, KeyCounterField, LoadedItem, Relation, TreeCommand};
 #[doc(hidden)]
-pub use command::{ValueComparison, ValueUse};
+pub use command::{StoredValueDependency, ValueComparison};
 pub use entry::{HistoryPosition, KeyCounters, TreeChange, TreeEntry};
 pub use key_range::KeyRange;
 #[doc(hidden)]
@@ -52,7 +52,7 @@ pub use query::{KeyLookup, QueryKind, TreeQuery, answer};
 pub use reader::is_superseded;
 pub use state::{TreePhase, TreeState};
 #[doc(hidden)]
-pub use store::SkipRule;
+pub use store::ScanSkipRule;
 pub use store::{OrderedRecords, RawRecord, TreeStore};
 pub use writer::record_floor;
 pub use writer::{apply, continue_above_shard, discard_version, fire_timer, report_outage};

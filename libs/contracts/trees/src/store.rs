@@ -15,7 +15,7 @@ pub struct RawRecord<'a, H> {
 
 /// Takes the keys of two neighbouring records. Returns the revision from which scans may skip the second, or `None` to stop there.
 #[doc(hidden)]
-pub type SkipRule<'r> = dyn FnMut(&[u8], &[u8]) -> Option<u64> + 'r;
+pub type ScanSkipRule<'r> = dyn FnMut(&[u8], &[u8]) -> Option<u64> + 'r;
 
 /// The records of all trees of a shard.
 pub trait OrderedRecords {
@@ -37,7 +37,7 @@ pub trait OrderedRecords {
         &'a self,
         from: &'a [u8],
         _revision: u64,
-        _rule: &mut SkipRule<'_>,
+        _rule: &mut ScanSkipRule<'_>,
     ) -> Option<&'a [u8]> {
         Some(from)
     }

@@ -38,12 +38,12 @@ enum Timer<'a> {
     /// Extends the leases. None ends while this is set.
     Outage,
     /// Removes a scratch record, also of a tree that does not exist.
-    Scratch(ScratchName<'a>),
+    Scratch(ScratchRecordName<'a>),
 }
 
 /// What a scratch record holds. Variants are only added at the end.
 #[derive(Clone, Copy, Encode, BorrowDecode)]
-enum ScratchName<'a> {
+enum ScratchRecordName<'a> {
     StagedPart(u128, u8),
     /// Empty. It exists while any values are copied, so other puts need one lookup.
     AnyCopied,
@@ -118,7 +118,7 @@ pub fn fire_timer(store: &mut impl TreeStore, key: &[u8]) -> usize {
     let mut tree = TreeWriter::new(store, root);
     let Ok(timer) = proto::decode::<Timer<'_>>(timer) else { return 0 };
     match timer {
-        Timer::Scratch(ScratchName::ValueCopy(key, part)) => tree.set_copy(key, part, None),
+        Timer::Scratch(ScratchRecordName::ValueCopy(key, part)) => tree.set_copy(key, part, None),
         Timer::Scratch(name) => tree.set_scratch(name, None, 0),
         _ => {}
     }

@@ -46,7 +46,7 @@ pub use plain_http::https_redirect_response;
 pub use refusals::{record_handshake_error, record_server_certificate_error};
 pub use server_stream::MaybeTlsStream;
 #[doc(hidden)]
-pub use sni::ClientPortPolicy;
+pub use sni::ClientPortTlsPolicy;
 pub use verifier::{plaintext_client_config, system_roots_client_config};
 pub use visitor_certificates::{VisitorCertificate, VisitorCertificates};
 

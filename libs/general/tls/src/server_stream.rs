@@ -13,7 +13,7 @@ use crate::config::{Tls, TlsListenerAudience};
 use crate::mode::TlsMode;
 use crate::plain_http::PlaintextRejectionState;
 use crate::refusals::HandshakeRecorder;
-use crate::sni::{ClientPortPolicy, SniResolver};
+use crate::sni::{ClientPortTlsPolicy, SniResolver};
 use crate::x509::CertificateFields;
 use common::refusals::RefusalLog;
 use rustls::ServerConfig;
@@ -75,7 +75,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
     /// Wraps a connection accepted from `audience`.
     pub fn new(stream: S, tls: &Tls, audience: TlsListenerAudience) -> Self {
         if audience == TlsListenerAudience::Clients {
-            let policy = ClientPortPolicy { mode: tls.http_port_mode(), ..ClientPortPolicy::default() };
+            let policy = ClientPortTlsPolicy { mode: tls.http_port_mode(), ..ClientPortTlsPolicy::default() };
             return Self::at_client_port(stream, Vec::new(), tls, policy);
         }
         let stream = PeekedStream { peeked: Vec::new(), stream };
@@ -94,7 +94,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MaybeTlsStream<S> {
 
     /// Wraps a client's connection, from which the caller has already read `peeked`.
     #[doc(hidden)]
-    pub fn at_client_port(stream: S, peeked: Vec<u8>, tls: &Tls, policy: ClientPortPolicy) -> Self {
+    pub fn at_client_port(stream: S, peeked: Vec<u8>, tls: &Tls, policy: ClientPortTlsPolicy) -> Self {
         let (stream, audience) = (PeekedStream { peeked, stream }, TlsListenerAudience::Clients);
         let phase = match policy.mode {
             TlsMode::Off => TlsDetectionState::Plain(stream),

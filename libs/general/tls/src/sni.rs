@@ -14,7 +14,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 
 /// How a port for clients treats TLS.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct ClientPortPolicy {
+pub struct ClientPortTlsPolicy {
     /// Which connections the port accepts, whatever the node's mode is.
     pub mode: TlsMode,
     /// Whether a visitor certificate wins for a name that the node's certificate has too.
@@ -49,7 +49,7 @@ static WITHOUT_NODE_CERTIFICATE: LazyLock<ServerConfig> = LazyLock::new(|| {
         .with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()))
 });
 
-impl ClientPortPolicy {
+impl ClientPortTlsPolicy {
     /// The configuration of one connection, and its resolver. It shares the session cache of `node`.
     pub(crate) fn connection_config(
         self,

@@ -24,7 +24,7 @@ pub use application::{Application, ApplicationState, parse_application_name, par
 pub use directory::list_applications;
 pub use domains::parse_domain;
 pub use formats::{format_docker_env, format_dotenv, format_kubernetes};
-pub use lifecycle::{ApplicationAdmin, ApplicationChange, provision};
+pub use lifecycle::{ApplicationAdminClient, ApplicationChange, provision};
 pub use routes::routes;
 pub use settings::{ApplicationCredentials, ApplicationSettings, discover};
 pub use variables::{ApplicationVariables, variables};

@@ -45,14 +45,14 @@ pub struct ApplicationChange {
 
 /// An admin's operations on one application.
 #[derive(Clone, Copy, Debug)]
-pub struct ApplicationAdmin<'a> {
+pub struct ApplicationAdminClient<'a> {
     client: &'a Client,
     name: &'a str,
 }
 
 /// Creates the application if it is missing, and returns a new secret that the nodes accept. Earlier secrets stay valid.
 pub async fn provision(admin: &Client, name: &str) -> Result<String, Failure> {
-    let admin = ApplicationAdmin::new(admin, name)?;
+    let admin = ApplicationAdminClient::new(admin, name)?;
     let change = ApplicationChange { needs_redis: true, adopts_data: true, ..ApplicationChange::default() };
     let application = admin.begin_creation(&change).await?;
     let token = admin.issue_secret(&application).await?;
@@ -61,7 +61,7 @@ pub async fn provision(admin: &Client, name: &str) -> Result<String, Failure> {
     Ok(token)
 }
 
-impl<'a> ApplicationAdmin<'a> {
+impl<'a> ApplicationAdminClient<'a> {
     /// Fails if no application can have this name.
     pub fn new(client: &'a Client, name: &'a str) -> Result<Self, Failure> {
         parse_application_name(name).map(|_| Self { client, name }).map_err(Failure::Usage)

@@ -16,7 +16,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tls::{ClientPortPolicy, MaybeTlsStream, TlsMode, VisitorCertificates, https_redirect_response};
+use tls::{ClientPortTlsPolicy, MaybeTlsStream, TlsMode, VisitorCertificates, https_redirect_response};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
@@ -149,7 +149,8 @@ impl PortAcceptor {
         let PeekedSocket { mut stream, bytes } = socket;
         if let Some(response) = response {
             stream.write_all(response.as_bytes()).await?;
-            let plain = MaybeTlsStream::at_client_port(stream, Vec::new(), tls, ClientPortPolicy::default());
+            let plain =
+                MaybeTlsStream::at_client_port(stream, Vec::new(), tls, ClientPortTlsPolicy::default());
             Box::pin(close_gracefully(plain)).await;
             return Ok(None);
         }
@@ -159,7 +160,7 @@ impl PortAcceptor {
         {
             tracing::debug!(%peer, "the visitor certificates are not loaded yet");
         }
-        let policy = ClientPortPolicy {
+        let policy = ClientPortTlsPolicy {
             mode: self.tls_mode(),
             prefers_visitor_certificates: self.is_for_visitors,
             prefers_http2: self.protocol == ListenerProtocol::Http2,

@@ -3,7 +3,7 @@
 use crate::endpoint::EtcdEndpoint;
 use crate::status::Status;
 use access::Caller;
-use access::etcd::{EtcdClient, EtcdUserClaim};
+use access::etcd::{EtcdCallCredentials, EtcdUserClaim};
 use axum::http::HeaderMap;
 use service_host::{Refusal, RefusalKind};
 use tls::ClientIdentity;
@@ -16,9 +16,9 @@ const NO_CERTIFICATE: Refusal<'_> = Refusal {
 };
 
 /// Who a connection's client is in a call without a token.
-pub(crate) struct ConnectionTrust(EtcdClient);
+pub(crate) struct ConnectionCredentials(EtcdCallCredentials);
 
-impl ConnectionTrust {
+impl ConnectionCredentials {
     /// `allows_anonymous` says whether the listener admits clients without a token.
     pub(crate) fn new(
         endpoint: &EtcdEndpoint,
@@ -27,7 +27,7 @@ impl ConnectionTrust {
     ) -> Self {
         let is_admitted = certificate.is_some() || (allows_anonymous && endpoint.client_authority.is_none());
         let name = certificate.and_then(|it| it.common_name.as_deref());
-        Self(EtcdClient {
+        Self(EtcdCallCredentials {
             caller: if is_admitted { Caller::Anybody } else { Caller::Nobody },
             claim: name.map_or(EtcdUserClaim::Anonymous, |name| EtcdUserClaim::Certificate(name.into())),
         })
@@ -43,7 +43,7 @@ impl ConnectionTrust {
         endpoint: &EtcdEndpoint,
         method: &str,
         headers: &HeaderMap,
-    ) -> Result<EtcdClient, Status> {
+    ) -> Result<EtcdCallCredentials, Status> {
         let client = self.identify(endpoint, headers)?;
         match (method, &client.caller, &client.claim) {
             ("MemberList", ..) if endpoint.has_public_member_list => {}
@@ -71,7 +71,7 @@ impl ConnectionTrust {
     }
 
     /// A token counts before a certificate, as in etcd. A stream outlasts its token's expiry.
-    fn identify(&self, endpoint: &EtcdEndpoint, headers: &HeaderMap) -> Result<EtcdClient, Status> {
+    fn identify(&self, endpoint: &EtcdEndpoint, headers: &HeaderMap) -> Result<EtcdCallCredentials, Status> {
         let mut client = self.0.clone();
         if let Some(token) = headers.get("token").or_else(|| headers.get("authorization")) {
             let token = token.to_str().unwrap_or_default();

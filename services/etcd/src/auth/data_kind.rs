@@ -1,6 +1,6 @@
 //! Users and roles as a kind of data.
 
-use super::record::UserRecord;
+use super::record::UserDirectoryRecord;
 use crate::settings::{EVENTS_PORT, MAIN_PORT};
 use access::etcd::EtcdUserDirectory;
 use access::{ETCD_USERS_SPACE, TokenMode};
@@ -96,7 +96,8 @@ async fn find_open_http_port(host: &Host) -> Result<Vec<DataFinding>, client::Er
     let mut needs_credentials =
         host.custom_setting_text("client_authority").is_some_and(|path| !path.is_empty());
     for port in [MAIN_PORT, EVENTS_PORT] {
-        let record = UserRecord::new(host.client(), port.tree, Consistency::Stale { lag_ms_max: None });
+        let record =
+            UserDirectoryRecord::new(host.client(), port.tree, Consistency::Stale { lag_ms_max: None });
         needs_credentials |= record.decode(record.read_if_space_is_known().await?.as_ref())?.is_enabled;
     }
     Ok(Vec::from_iter(needs_credentials.then(|| {

@@ -3,7 +3,7 @@
 //! A change is answered only after the leases on the old record have run out. So no call that follows it is judged by that
 //! record, although calls do not read it and the writer needs no answer from any node. A node with calls keeps renewing its lease.
 
-use super::record::{READ_LEASE, UserRecord};
+use super::record::{READ_LEASE, UserDirectoryRecord};
 use crate::status::Status;
 use access::etcd::EtcdAccessPolicy;
 use bytes::Bytes;
@@ -25,15 +25,15 @@ const RENEWAL_PERIOD: Duration = Duration::from_secs(15);
 /// How often a node that has just started asks whether it knows the format level.
 const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-type PolicyResult = Result<Arc<EtcdAccessPolicy>, Status>;
+type AccessPolicyResult = Result<Arc<EtcdAccessPolicy>, Status>;
 
-pub(crate) struct PolicyCache {
+pub(crate) struct AccessPolicyCache {
     host: Host,
     timeout: Duration,
     /// Reading it creates its space, so that later reads do not depend on the controller.
-    pub(super) record: UserRecord,
-    stale_record: UserRecord,
-    lease: watch::Sender<PolicyLease>,
+    pub(super) record: UserDirectoryRecord,
+    stale_record: UserDirectoryRecord,
+    lease: watch::Sender<AccessPolicyLease>,
     last_call: Mutex<Instant>,
     /// Changes at one node take turns. Otherwise each would send the whole record again for each of the others.
     pub(super) change_turn: tokio::sync::Mutex<()>,
@@ -42,27 +42,27 @@ pub(crate) struct PolicyCache {
 }
 
 #[derive(Default)]
-struct PolicyLease {
+struct AccessPolicyLease {
     /// When the last finished read began, and its result.
-    last_read: Option<(Instant, PolicyResult)>,
+    last_read: Option<(Instant, AccessPolicyResult)>,
     renewing_since: Option<Instant>,
 }
 
-impl PolicyLease {
-    fn policy_at(&self, time: Instant) -> Option<PolicyResult> {
+impl AccessPolicyLease {
+    fn policy_at(&self, time: Instant) -> Option<AccessPolicyResult> {
         self.last_read.as_ref().filter(|(began, _)| time < *began + READ_LEASE).map(|(_, read)| read.clone())
     }
 }
 
-impl PolicyCache {
+impl AccessPolicyCache {
     pub(crate) fn new(host: &Host, tree: &str, timeout: Duration) -> Arc<Self> {
         let client = host.space().with_deadline(timeout).expect("the timeout is valid");
         Arc::new(Self {
             host: host.clone(),
             timeout,
-            record: UserRecord::new(&client, tree, Consistency::Follower),
-            stale_record: UserRecord::new(&client, tree, Consistency::Stale { lag_ms_max: None }),
-            lease: watch::Sender::new(PolicyLease::default()),
+            record: UserDirectoryRecord::new(&client, tree, Consistency::Follower),
+            stale_record: UserDirectoryRecord::new(&client, tree, Consistency::Stale { lag_ms_max: None }),
+            lease: watch::Sender::new(AccessPolicyLease::default()),
             last_call: Mutex::new(Instant::now()),
             change_turn: tokio::sync::Mutex::new(()),
             decoded: Mutex::new((None, Arc::new(EtcdAccessPolicy::new(Default::default())))),
@@ -70,7 +70,7 @@ impl PolicyCache {
     }
 
     /// The policy with all changes of rights that have been answered. One that `may_be_stale` needs no quorum.
-    pub(crate) async fn get(self: &Arc<Self>, may_be_stale: bool) -> PolicyResult {
+    pub(crate) async fn get(self: &Arc<Self>, may_be_stale: bool) -> AccessPolicyResult {
         let arrived = Instant::now();
         *self.last_call.lock() = arrived;
         let recent = self.lease.borrow().policy_at(arrived + READ_LEASE / 2);
@@ -102,7 +102,7 @@ impl PolicyCache {
         timeout(self.timeout, learning).await.map_err(|_| Status::TIMEOUT)
     }
 
-    async fn get_and_renew(self: &Arc<Self>, arrived: Instant, may_be_stale: bool) -> PolicyResult {
+    async fn get_and_renew(self: &Arc<Self>, arrived: Instant, may_be_stale: bool) -> AccessPolicyResult {
         let (mut lease, mut renewing_since) = (self.lease.subscribe(), self.start_renewal());
         let confirmed = loop {
             let (policy, is_renewing) = {
@@ -147,7 +147,7 @@ impl PolicyCache {
     async fn renew(self: Arc<Self>, began: Instant) {
         let read = self.read().await.map(|(_, policy)| policy);
         let continues = read.is_ok() && self.last_call.lock().elapsed() < RENEWAL_PERIOD;
-        self.lease.send_replace(PolicyLease { last_read: Some((began, read)), renewing_since: None });
+        self.lease.send_replace(AccessPolicyLease { last_read: Some((began, read)), renewing_since: None });
         if continues && timeout_at(began + READ_LEASE / 2, self.host.stopping()).await.is_err() {
             let is_latest = matches!(self.lease.borrow().last_read, Some((latest, _)) if latest == began);
             if is_latest {
@@ -156,7 +156,7 @@ impl PolicyCache {
         }
     }
 
-    fn decode(&self, stored: Option<&Value>) -> PolicyResult {
+    fn decode(&self, stored: Option<&Value>) -> AccessPolicyResult {
         let (mut decoded, bytes) = (self.decoded.lock(), stored.map(|stored| &stored.bytes[..]));
         if decoded.0.as_deref() != bytes {
             let policy = EtcdAccessPolicy::new(self.record.decode(stored)?);

@@ -12,12 +12,12 @@ pub(super) const READ_LEASE: Duration = Duration::from_millis(250);
 /// After this long, every node enforces a write. The margin is for clocks that run at different rates.
 pub(crate) const ENFORCEMENT_DELAY: Duration = READ_LEASE.saturating_add(Duration::from_millis(30));
 
-pub(crate) struct UserRecord {
+pub(crate) struct UserDirectoryRecord {
     space: Client,
     key: String,
 }
 
-impl UserRecord {
+impl UserDirectoryRecord {
     pub(crate) fn new(client: &Client, tree: &str, consistency: client::Consistency) -> Self {
         Self {
             space: client.space(ETCD_USERS_SPACE).with_consistency(consistency),

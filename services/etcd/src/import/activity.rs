@@ -9,7 +9,7 @@ use tokio::time::Instant;
 const NAMED_KEYS_MAX: usize = 5;
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
-pub(super) struct SourceActivity {
+pub(super) struct ImportSourceActivity {
     idle_since: Instant,
     /// For each lease, a key that has been deleted since then. The event does not say whether a client did that, or the lease's end.
     deleted_by_lease: HashMap<i64, String>,
@@ -19,7 +19,7 @@ pub(super) struct SourceActivity {
     written_keys: BTreeSet<String>,
 }
 
-impl SourceActivity {
+impl ImportSourceActivity {
     pub(super) fn new() -> Self {
         let now = Instant::now();
         Self {
@@ -100,7 +100,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_deletion_is_a_write_unless_its_lease_has_ended() {
-        let mut activity = SourceActivity::new();
+        let mut activity = ImportSourceActivity::new();
         advance(REPORT_INTERVAL).await;
         activity.record_event(&event("expired", 0, 1));
         activity.record_event(&event("deleted", 0, 2));
@@ -116,7 +116,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn reports_are_short_and_rare() {
-        let mut activity = SourceActivity::new();
+        let mut activity = ImportSourceActivity::new();
         for n in 0..100 {
             activity.record_event(&event(&n.to_string(), 1, 0));
         }

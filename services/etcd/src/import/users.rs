@@ -2,7 +2,7 @@
 
 use super::source::ImportSource;
 use crate::auth::passwords::new_verifier;
-use crate::auth::record::{ENFORCEMENT_DELAY, UserRecord};
+use crate::auth::record::{ENFORCEMENT_DELAY, UserDirectoryRecord};
 use crate::messages::{
     AuthenticateRequest, AuthenticateResponse, Empty, NameRequest, PermissionMessage, RoleGetResponse,
     RoleListResponse, RoleRequest, UserListResponse,
@@ -27,7 +27,7 @@ pub(super) async fn copy_users(
     if !prepare_space(client).await? {
         return Ok(Vec::new());
     }
-    let record = UserRecord::new(client, tree, Consistency::Linearizable);
+    let record = UserDirectoryRecord::new(client, tree, Consistency::Linearizable);
     let directory = loop {
         let stored = record.read().await?;
         let directory = merge(imported.clone(), &record.decode(stored.as_ref())?, may_remove)?;

@@ -12,7 +12,7 @@ use client::tree::{
 use common::btree::CollectBTree;
 use service_host::count_scans_times;
 use std::collections::{BTreeMap, BTreeSet};
-use trees::{ValueComparison, ValueUse};
+use trees::{StoredValueDependency, ValueComparison};
 
 /// The most keys that a comparison names as failing. It is repeated only if others meanwhile make all of them pass.
 const FAILING_KEYS_MAX: usize = 16;
@@ -21,7 +21,7 @@ const FAILING_KEYS_MAX: usize = 16;
 struct TreeProgram<'p> {
     instructions: Vec<Instruction<'p>>,
     /// `None` unless the tree copies the values.
-    value_uses: Option<Vec<ValueUse<'p>>>,
+    value_uses: Option<Vec<StoredValueDependency<'p>>>,
 }
 
 /// The ranges whose values a transaction compares or keeps, each with the revision at which it was read.
@@ -100,7 +100,11 @@ impl<'a> ValueSnapshot<'a> {
         let failing_keys = failing.by_ref().take(FAILING_KEYS_MAX).map(|entry| &entry.key[..]).collect();
         let has_more_failures = failing.next().is_some();
         let comparison = Some(ValueComparison { range, relation, operand, failing_keys, has_more_failures });
-        uses.push(ValueUse { instruction: program.instructions.len(), since: *since, comparison });
+        uses.push(StoredValueDependency {
+            instruction: program.instructions.len(),
+            since: *since,
+            comparison,
+        });
         None
     }
 
@@ -123,7 +127,7 @@ impl<'a> ValueSnapshot<'a> {
                         && let Some(uses) = &mut program.value_uses
                     {
                         let since = self.ranges[&KeyRange::Key(key)].0;
-                        uses.push(ValueUse {
+                        uses.push(StoredValueDependency {
                             instruction: program.instructions.len(),
                             since,
                             comparison: None,

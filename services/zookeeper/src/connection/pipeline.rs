@@ -20,7 +20,7 @@ const BURST_TO_STREAM_LINGER: u32 = 8;
 
 /// A connection's last command, which predicts the next.
 #[derive(Default)]
-pub(super) struct PreviousBatch {
+pub(super) struct PreviousWriteBatch {
     pub(super) writes: usize,
     pub(super) commit_time: Duration,
 }
@@ -37,7 +37,7 @@ pub(super) fn is_batchable(request: &Request) -> bool {
     is_write(request) || joins_batch(request)
 }
 
-impl PreviousBatch {
+impl PreviousWriteBatch {
     /// How long the next batch waits while requests keep arriving, if `queued` are there. Most clients send a pipeline one request at
     /// a time, and what misses the batch waits for two commits. That is worth a timer only for a client that pipelines.
     ///
@@ -62,7 +62,7 @@ mod tests {
         for (writes, commit_ms, queued, pause_ms, linger_ms) in
             [(1, 40, 1, 9, 0), (9, 15, 9, 9, 0), (9, 24, 1, 0, 3), (1, 24, 2, 9, 24), (9, 9_000, 1, 9, 50)]
         {
-            let previous = PreviousBatch { writes, commit_time: ms(commit_ms) };
+            let previous = PreviousWriteBatch { writes, commit_time: ms(commit_ms) };
             assert_eq!(previous.linger(queued, ms(pause_ms)), ms(linger_ms));
         }
     }

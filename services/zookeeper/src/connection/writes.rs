@@ -1,7 +1,7 @@
 //! Sends the writes of a batch as one command, in which each is a revision of its own. The outcome says only which succeeded, so
 //! sequence numbers and most `Stat`s are read afterwards, at the position of their operation.
 
-use super::pipeline::{PinnedReply, PreviousBatch};
+use super::pipeline::{PinnedReply, PreviousWriteBatch};
 use super::read_kinds::is_linearizable;
 use super::{ClientConnection, QueuedRequest, batchable, has_writes};
 use crate::operations::{CompiledWrite, is_write};
@@ -26,7 +26,7 @@ const CREATE_OPCODE: i32 = 1;
 const CREATE2_OPCODE: i32 = 15;
 
 /// The index of the operation that failed a request, and why; `None` if the request succeeded.
-type WriteFailure = Option<(usize, ZnodeError)>;
+type ZnodeWriteFailure = Option<(usize, ZnodeError)>;
 
 /// Builds the responses of a command's successful requests.
 struct ResponseBuilder {
@@ -59,7 +59,7 @@ impl ClientConnection<'_> {
             }
             outcome => outcome?,
         };
-        self.previous_batch = PreviousBatch { writes: count, commit_time: sent.elapsed() };
+        self.previous_batch = PreviousWriteBatch { writes: count, commit_time: sent.elapsed() };
         if renews_session {
             self.link.session.record_renewal(sent, outcome.revision, &mut self.link.socket);
         }
@@ -126,9 +126,12 @@ impl ClientConnection<'_> {
     }
 
     /// The revision before a command, and the failure of each request that ran.
-    async fn read_failures(&mut self, outcome: TreeOutcome) -> Result<(u64, Vec<WriteFailure>), Failure> {
+    async fn read_failures(
+        &mut self,
+        outcome: TreeOutcome,
+    ) -> Result<(u64, Vec<ZnodeWriteFailure>), Failure> {
         let batch = ZnodeBatchOutcome::decode(outcome);
-        let (last, failures): (u64, Vec<WriteFailure>) = match batch.failure_record() {
+        let (last, failures): (u64, Vec<ZnodeWriteFailure>) = match batch.failure_record() {
             None => (outcome.revision, (0..batch.answered()).map(|index| batch.failure(index)).collect()),
             Some((key, at)) => {
                 let lookups = [KeyLookup { key, at: Some(at), has_value: true }];
@@ -145,7 +148,7 @@ impl ClientConnection<'_> {
         &mut self,
         requests: &[Vec<ZnodeOperation<'_>>],
         mut revision: u64,
-        failures: &[WriteFailure],
+        failures: &[ZnodeWriteFailure],
     ) -> Result<Vec<Option<StoredZnode>>, Failure> {
         let mut lookups = Vec::new();
         for (operations, _) in requests.iter().zip(failures).filter(|(_, failure)| failure.is_none()) {
@@ -172,7 +175,7 @@ impl ResponseBuilder {
         queue: &[QueuedRequest],
         requests: &[Vec<ZnodeOperation<'_>>],
         mut revision: u64,
-        failures: &[WriteFailure],
+        failures: &[ZnodeWriteFailure],
     ) -> Option<Vec<PinnedReply>> {
         let (mut writes, mut pinned, mut end) = (requests.iter().zip(failures), Vec::new(), 0);
         for request in batchable(queue) {

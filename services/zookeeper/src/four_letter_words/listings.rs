@@ -3,7 +3,7 @@
 use crate::census::{ephemeral_owner, read_sessions};
 use crate::endpoint::ZooKeeperEndpoint;
 use crate::listing::ephemeral_path;
-use crate::session_clients::{ClientLocator, SESSIONS_PER_SURVEY};
+use crate::session_clients::{SESSIONS_PER_SURVEY, SessionClientLocator};
 use crate::statistics::{ConnectionStatistics, SessionActivity, TrafficCounts};
 use service_cli::escape::escape_line;
 use service_host::{Connection, Failure};
@@ -37,7 +37,7 @@ pub(super) async fn send_connections(
 pub(super) async fn send_dump(endpoint: &ZooKeeperEndpoint, output: &mut Connection) -> Result<(), Failure> {
     let (state, tree) = (endpoint.open_tree().await?, &endpoint.stale_tree);
     let owners = endpoint.census.ephemerals(tree, &state).await?.owners;
-    let mut locator = ClientLocator::new(&endpoint.host).await?;
+    let mut locator = SessionClientLocator::new(&endpoint.host).await?;
     let (mut text, mut next) =
         (format!("SessionTracker dump:\nGlobal Sessions({}):\n", state.leases), Some(0));
     while let Some(first) = next {

@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 /// It begins with the release whose protocol this is. Clients choose their requests by that.
 pub(super) const VERSION: &str = concat!("3.8.0-flotilla-", env!("CARGO_PKG_VERSION"));
 
-pub(super) struct ServerReport {
+pub(super) struct ZooKeeperServerReport {
     state: TreeState,
     group: TopologyGroup,
     mode: &'static str,
@@ -42,7 +42,7 @@ pub(super) fn format_configuration(
     )
 }
 
-impl ServerReport {
+impl ZooKeeperServerReport {
     pub(super) async fn gather(endpoint: &ZooKeeperEndpoint) -> Result<Self, Failure> {
         let (state, cluster) = (endpoint.open_tree().await?, endpoint.host.client().cluster().await?);
         let group = cluster.group(cluster.group_of(cluster.shard_of(endpoint.tree.routing_key())));

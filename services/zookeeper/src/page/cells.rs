@@ -1,7 +1,7 @@
 //! The links and cells that the pages share.
 
 use crate::credentials::display_acl;
-use crate::session_clients::{ClientLocator, SessionClient};
+use crate::session_clients::{SessionClient, SessionClientLocator};
 use maud::html;
 use service_cli::escape::escape_line;
 use service_host::html::{breadcrumbs, render_table, url_encode};
@@ -48,7 +48,7 @@ pub(super) async fn render_with_clients(
     rows: Vec<(i64, Markup)>,
 ) -> Result<Markup, Failure> {
     let (sessions, cells): (Vec<i64>, Vec<Markup>) = rows.into_iter().unzip();
-    let mut locator = ClientLocator::new(host).await?;
+    let mut locator = SessionClientLocator::new(host).await?;
     let clients = locator.locate(&sessions).await;
     let absent = if locator.warnings.is_empty() { "not connected" } else { "unknown" };
     let render_client = |client: Option<SessionClient>| match client {

@@ -7,19 +7,19 @@ const SEQUENCE_DIGITS: usize = 10;
 const UUID_DIGITS: usize = 32;
 
 /// What precedes the sequence number in kazoo, Curator, and ZooKeeper's own election recipe.
-const MARKERS: [(&str, ClaimMode); 8] = [
-    ("__lock__", ClaimMode::Exclusive),
-    ("__rlock__", ClaimMode::Shared),
-    ("lock-", ClaimMode::Exclusive),
-    ("latch-", ClaimMode::Exclusive),
-    ("__WRIT__", ClaimMode::Exclusive),
-    ("__READ__", ClaimMode::Shared),
-    ("lease-", ClaimMode::CuratorLease),
-    ("n_", ClaimMode::Exclusive),
+const MARKERS: [(&str, LockClaimMode); 8] = [
+    ("__lock__", LockClaimMode::Exclusive),
+    ("__rlock__", LockClaimMode::Shared),
+    ("lock-", LockClaimMode::Exclusive),
+    ("latch-", LockClaimMode::Exclusive),
+    ("__WRIT__", LockClaimMode::Exclusive),
+    ("__READ__", LockClaimMode::Shared),
+    ("lease-", LockClaimMode::CuratorLease),
+    ("n_", LockClaimMode::Exclusive),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum ClaimMode {
+pub(super) enum LockClaimMode {
     Exclusive,
     Shared,
     CuratorLease,
@@ -30,7 +30,7 @@ pub(super) enum ClaimMode {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LockClaim {
     sequence: u64,
-    pub(super) mode: ClaimMode,
+    pub(super) mode: LockClaimMode,
     pub(super) name: String,
     pub(super) session: i64,
 }
@@ -54,7 +54,7 @@ impl LockClaim {
     pub(super) fn parse(name: &[u8], session: i64) -> Option<Self> {
         let name = str::from_utf8(name).ok()?;
         if name.len() == UUID_DIGITS && name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Some(Self { sequence: 0, mode: ClaimMode::KazooLease, name: name.into(), session });
+            return Some(Self { sequence: 0, mode: LockClaimMode::KazooLease, name: name.into(), session });
         }
         let (stem, digits) = name.split_at_checked(name.len().checked_sub(SEQUENCE_DIGITS)?)?;
         // `block-` is no lock.
@@ -76,7 +76,7 @@ impl LockQueue {
     pub(super) fn add(&mut self, claim: LockClaim) {
         self.total += 1;
         (self.first, self.last) = (self.first.min(claim.sequence), self.last.max(claim.sequence));
-        if claim.mode == ClaimMode::Exclusive {
+        if claim.mode == LockClaimMode::Exclusive {
             self.first_exclusive = self.first_exclusive.min(claim.sequence);
         }
         if self.page_start.as_ref() <= Some(&claim) {
@@ -87,10 +87,12 @@ impl LockQueue {
 
     pub(super) fn holds(&self, claim: &LockClaim) -> bool {
         match claim.mode {
-            ClaimMode::Exclusive => claim.sequence == self.first,
-            ClaimMode::Shared => claim.sequence <= self.first_exclusive,
-            ClaimMode::CuratorLease => !self.is_acquiring || self.total == 1 || claim.sequence < self.last,
-            ClaimMode::KazooLease => true,
+            LockClaimMode::Exclusive => claim.sequence == self.first,
+            LockClaimMode::Shared => claim.sequence <= self.first_exclusive,
+            LockClaimMode::CuratorLease => {
+                !self.is_acquiring || self.total == 1 || claim.sequence < self.last
+            }
+            LockClaimMode::KazooLease => true,
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The locks, elections and semaphores, and the holders and waiters of one.
 
 use super::cells::{next_page_link, render_heading, render_preview, render_with_clients, view_url};
-use super::lock_queue::{ClaimMode, LockClaim, LockQueue};
+use super::lock_queue::{LockClaim, LockClaimMode, LockQueue};
 use crate::census::ephemeral_owner;
 use crate::znode_reader::{child_path, read_children};
 use client::tree::{KeyRange, RangeOptions, Tree, TreeEntry, TreeError};
@@ -76,7 +76,7 @@ async fn read_queue(tree: &Tree, path: &str, first: &str, limit: usize) -> Resul
     let keep = |entry: TreeEntry| {
         if let Some(session) = ephemeral_owner(entry.counters.lease, &entry.key)
             && let Some(claim) = LockClaim::parse(&entry.key[prefix.len()..], session)
-            && (claim.mode != ClaimMode::KazooLease || is_kazoo_semaphore)
+            && (claim.mode != LockClaimMode::KazooLease || is_kazoo_semaphore)
         {
             queue.add(claim);
         }

@@ -87,5 +87,5 @@ async fn words_need_their_rights() {
     }
     let srvr = ask("srvr").await;
     assert!(srvr.starts_with("Zookeeper version: 3.8.0-") && !srvr.contains("Zxid"), "{srvr}");
-    assert!("mntr,stats".parse::<crate::settings::PublicWords>().is_err());
+    assert!("mntr,stats".parse::<crate::settings::PublicFourLetterWords>().is_err());
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 /// The credentials of a call.
 #[derive(Clone, Debug, Default)]
-pub struct EtcdClient {
+pub struct EtcdCallCredentials {
     /// Who it is without etcd's users: `Nobody` if the port would refuse it.
     pub caller: Caller,
     pub claim: EtcdUserClaim,
@@ -55,7 +55,7 @@ impl EtcdAccessPolicy {
     }
 }
 
-impl EtcdClient {
+impl EtcdCallCredentials {
     /// Whether it has one of flotilla's tokens, and so the same rights under every policy.
     pub fn has_token(&self) -> bool {
         matches!(self.caller, Caller::Holder(_))

@@ -20,12 +20,12 @@ fn enabled_directory() -> EtcdUserDirectory {
     directory
 }
 
-fn rights(client: &EtcdClient, directory: &EtcdUserDirectory) -> Result<EtcdRights, EtcdAuthError> {
+fn rights(client: &EtcdCallCredentials, directory: &EtcdUserDirectory) -> Result<EtcdRights, EtcdAuthError> {
     client.rights(&Arc::new(EtcdAccessPolicy::new(directory.clone())))
 }
 
-fn certificate(name: &str) -> EtcdClient {
-    EtcdClient { caller: Caller::Anybody, claim: EtcdUserClaim::Certificate(name.into()) }
+fn certificate(name: &str) -> EtcdCallCredentials {
+    EtcdCallCredentials { caller: Caller::Anybody, claim: EtcdUserClaim::Certificate(name.into()) }
 }
 
 /// The stored form and the derivation of secrets do not change.
@@ -48,7 +48,7 @@ fn golden_directory() {
 fn login_tokens_end() {
     assert_eq!(verifier(2).issue_token(ROOT, "other", 0), None);
     let claim = EtcdUserClaim::from_token(&verifier(2).issue_token(ROOT, "hash", 0).unwrap()).unwrap();
-    let client = EtcdClient { caller: Caller::Nobody, claim };
+    let client = EtcdCallCredentials { caller: Caller::Nobody, claim };
     for change in [EtcdAuthChange::Disable, EtcdAuthChange::SetPassword(ROOT, Some(&verifier(3)))] {
         let mut directory = enabled_directory();
         assert!(rights(&client, &directory).unwrap().is_unlimited());
@@ -103,8 +103,10 @@ fn thousands_of_users_fit() {
 /// Where tokens count, only an admin or an appointed root manages users, and a writer cannot reach their record.
 #[test]
 fn nobody_appoints_itself() {
-    let token =
-        |role| EtcdClient { caller: Caller::with_grant(Grant::everything(role)), ..Default::default() };
+    let token = |role| EtcdCallCredentials {
+        caller: Caller::with_grant(Grant::everything(role)),
+        ..Default::default()
+    };
     for (client, expected) in [
         (token(Role::Admin), [true, true]),
         (token(Role::Write), [false, false]),

@@ -59,8 +59,8 @@ fn a_comparison_follows_later_writes() {
             });
             let program = vec![Instruction::If { all: Vec::new(), else_skip: 1 }, put(b"k", b"v")];
             let uses = vec![
-                ValueUse { instruction: 0, since, comparison },
-                ValueUse { instruction: 1, since, comparison: None },
+                StoredValueDependency { instruction: 0, since, comparison },
+                StoredValueDependency { instruction: 1, since, comparison: None },
             ];
             shard.run(TreeCommand::ValueTransaction(program, uses)).map(|outcome| outcome.has_succeeded)
         };
@@ -88,7 +88,7 @@ fn scratch_formats_are_fixed() {
         failing_keys: vec![&b"k"[..]],
         has_more_failures: false,
     });
-    let uses = vec![ValueUse { instruction: 3, since: 4, comparison }];
+    let uses = vec![StoredValueDependency { instruction: 3, since: 4, comparison }];
     let commands: [(TreeCommand<'_>, &[u8]); 4] = [
         (TreeCommand::StagePart { upload: 7, part: 1, bytes: b"x" }, &[17, 7, 1, 1, b'x']),
         (TreeCommand::RunStaged { upload: 8, parts: 2 }, &[18, 8, 2]),
@@ -160,7 +160,7 @@ fn copies_take_bounded_memory() {
             has_more_failures: false,
         });
         let program = vec![Instruction::If { all: Vec::new(), else_skip: 0 }];
-        let uses = vec![ValueUse { instruction: 0, since, comparison }];
+        let uses = vec![StoredValueDependency { instruction: 0, since, comparison }];
         shard.run(TreeCommand::ValueTransaction(program, uses)).map(|outcome| outcome.has_succeeded)
     };
     shard.run(TreeCommand::CopyValues(vec![KeyRange::ALL])).unwrap();

@@ -3,8 +3,8 @@
 //! Its client asks for copies, and then reads the values. When its transaction arrives, each key is either as the client read it, or
 //! was written since and has a copy. Nobody waits for anybody.
 
-use super::{ScratchName, TreeWriter};
-use crate::command::{Comparison, Instruction, ValueComparison, ValueUse};
+use super::{ScratchRecordName, TreeWriter};
+use crate::command::{Comparison, Instruction, StoredValueDependency, ValueComparison};
 use crate::entry::HistoryPosition;
 use crate::key_range::KeyRange;
 use crate::outcome::TreeRefusal;
@@ -25,12 +25,14 @@ const COPY_OVERHEAD_BYTES: usize = 256;
 
 impl<S: TreeStore> TreeWriter<'_, S> {
     pub(super) fn start_copying(&mut self, ranges: &[KeyRange<&[u8]>]) {
-        self.set_scratch(ScratchName::AnyCopied, Some(&[]), COPY_TTL_MS);
+        self.set_scratch(ScratchRecordName::AnyCopied, Some(&[]), COPY_TTL_MS);
         let mut listed = Vec::new();
         for range in ranges {
             // Further bytes of a bound decide nothing.
             match range.map(|bound| &bound[..bound.len().min(KEY_BYTES_MAX + 1)]) {
-                KeyRange::Key(key) => self.set_scratch(ScratchName::CopiedKey(key), Some(&[]), COPY_TTL_MS),
+                KeyRange::Key(key) => {
+                    self.set_scratch(ScratchRecordName::CopiedKey(key), Some(&[]), COPY_TTL_MS)
+                }
                 range => listed.push(range),
             }
         }
@@ -38,14 +40,14 @@ impl<S: TreeStore> TreeWriter<'_, S> {
             listed.extend(self.copied_ranges().into_iter().filter(|old| !ranges.contains(old)));
             listed.truncate(COPIED_RANGES_MAX);
             let encoded = proto::encode(&listed);
-            self.set_scratch(ScratchName::CopiedRanges, Some(&encoded), COPY_TTL_MS);
+            self.set_scratch(ScratchRecordName::CopiedRanges, Some(&encoded), COPY_TTL_MS);
         }
     }
 
     /// Follows the put at `step` of the next revision.
     pub(super) fn copy_value(&mut self, key: &[u8], value: &[u8], step: u16) {
-        let is_copied = self.scratch(ScratchName::AnyCopied).is_some()
-            && (self.scratch(ScratchName::CopiedKey(key)).is_some()
+        let is_copied = self.scratch(ScratchRecordName::AnyCopied).is_some()
+            && (self.scratch(ScratchRecordName::CopiedKey(key)).is_some()
                 || self.copied_ranges().iter().any(|range| range.contains(key)));
         if is_copied {
             let stamp = self.copy_stamp(HistoryPosition { revision: self.state.revision + 1, step });
@@ -58,26 +60,27 @@ impl<S: TreeStore> TreeWriter<'_, S> {
 
     /// Removes a part of a copy, or writes it if there is room.
     pub(super) fn set_copy(&mut self, key: &[u8], part: u8, copy: Option<&[u8]>) {
-        let name = ScratchName::ValueCopy(key, part);
+        let name = ScratchRecordName::ValueCopy(key, part);
         let size = |copy: &[u8]| (COPY_OVERHEAD_BYTES + 3 * key.len() + copy.len()) as u64;
-        let total = self.scratch(ScratchName::CopiedBytes).and_then(|total| proto::decode::<u64>(total).ok());
+        let total =
+            self.scratch(ScratchRecordName::CopiedBytes).and_then(|total| proto::decode::<u64>(total).ok());
         let others = total.unwrap_or(0).saturating_sub(self.scratch(name).map_or(0, size));
         let copy = copy.filter(|copy| others.saturating_add(size(copy)) <= COPIED_BYTES_MAX);
         let total = others + copy.map_or(0, size);
         let encoded = (total > 0).then(|| proto::encode(&total));
         self.set_scratch(name, copy, COPY_TTL_MS);
-        self.set_scratch(ScratchName::CopiedBytes, encoded.as_deref(), COPY_TTL_MS);
+        self.set_scratch(ScratchRecordName::CopiedBytes, encoded.as_deref(), COPY_TTL_MS);
     }
 
     /// Returns whether its first condition held.
     pub(super) fn run_value_transaction(
         &mut self,
         program: &[Instruction<'_>],
-        uses: &[ValueUse<'_>],
+        uses: &[StoredValueDependency<'_>],
     ) -> Result<bool, TreeRefusal> {
         let (mut kept_values, mut kept_bytes) = (Vec::new(), 0);
         let mut program = program.to_vec();
-        for &ValueUse { instruction, since, ref comparison } in uses {
+        for &StoredValueDependency { instruction, since, ref comparison } in uses {
             // The read may be of an earlier incarnation.
             self.state.check_unpurged(since).map_err(|_| TreeRefusal::Changed)?;
             match (program.get_mut(instruction), comparison) {
@@ -134,11 +137,15 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         let (version, record) = self.reader().versions_of(key, HistoryPosition::LATEST).next()?;
         let stamp = self.copy_stamp(version.position());
         let parts = (0..u8::MAX).take(record.value_bytes.div_ceil(PART_BYTES));
-        parts.map(|part| self.scratch(ScratchName::ValueCopy(key, part))?.strip_prefix(&stamp[..])).collect()
+        parts
+            .map(|part| self.scratch(ScratchRecordName::ValueCopy(key, part))?.strip_prefix(&stamp[..]))
+            .collect()
     }
 
     fn copied_ranges(&self) -> Vec<KeyRange<&[u8]>> {
-        self.scratch(ScratchName::CopiedRanges).and_then(|list| proto::decode(list).ok()).unwrap_or_default()
+        self.scratch(ScratchRecordName::CopiedRanges)
+            .and_then(|list| proto::decode(list).ok())
+            .unwrap_or_default()
     }
 
     /// Ties a copy to one version.

@@ -1,19 +1,27 @@
 //! The choice of a certificate by SNI.
 
 use super::*;
-use crate::{ClientPortPolicy, VisitorCertificate};
+use crate::{ClientPortTlsPolicy, VisitorCertificate};
 
-const PRIVATE_PORT: ClientPortPolicy =
-    ClientPortPolicy { mode: TlsMode::Required, prefers_visitor_certificates: false, prefers_http2: false };
-const PUBLIC_PORT: ClientPortPolicy =
-    ClientPortPolicy { prefers_visitor_certificates: true, prefers_http2: true, ..PRIVATE_PORT };
+const PRIVATE_PORT: ClientPortTlsPolicy = ClientPortTlsPolicy {
+    mode: TlsMode::Required,
+    prefers_visitor_certificates: false,
+    prefers_http2: false,
+};
+const PUBLIC_PORT: ClientPortTlsPolicy =
+    ClientPortTlsPolicy { prefers_visitor_certificates: true, prefers_http2: true, ..PRIVATE_PORT };
 
 fn load(files: &CertificateFiles) -> Result<VisitorCertificate, String> {
     VisitorCertificate::from_pem(&fs::read(&files.certificate).unwrap(), &fs::read(&files.key).unwrap())
 }
 
 /// The protocol that a client of `name` negotiates if it trusts the CA of `files`, or else the reason that the node records.
-async fn visit(tls: &Tls, policy: ClientPortPolicy, name: &'static str, files: &CertificateFiles) -> String {
+async fn visit(
+    tls: &Tls,
+    policy: ClientPortTlsPolicy,
+    name: &'static str,
+    files: &CertificateFiles,
+) -> String {
     let ((near, far), refusals) = (duplex(1 << 16), RefusalLog::default());
     let mut accepted = MaybeTlsStream::at_client_port(far, Vec::new(), tls, policy)
         .with_refusals(&refusals, "web", &"visitor");
