@@ -1,6 +1,6 @@
 //! `flotilla etcd`: the way from etcd, and the way back.
 
-use crate::export::{self, ExportArgs};
+use crate::export::{self, EtcdExportArgs};
 use crate::import::{self, ImportArgs};
 use service_cli::{Failure, ResourceFlags};
 
@@ -26,7 +26,7 @@ enum EtcdAction {
     /// Stop the tree's writers first, and pass the file to `etcdutl snapshot restore`. History and passwords are not copied, and
     /// leases restart their TTLs. The file's folder needs room for twice its size.
     #[command(after_long_help = "Example:\n  flotilla etcd export snapshot.db")]
-    Export(ExportArgs),
+    Export(EtcdExportArgs),
 }
 
 pub(crate) async fn run(EtcdArgs { action, flags }: EtcdArgs) -> Result<(), Failure> {

@@ -24,7 +24,7 @@ const PAGE_BYTES: u32 = 256 << 10;
 const PAGE_LEASES: usize = 1_000;
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct ExportArgs {
+pub(crate) struct EtcdExportArgs {
     /// The snapshot to create or replace
     file: PathBuf,
     /// The tree to export
@@ -38,7 +38,7 @@ pub(crate) struct ExportArgs {
     skip_users: bool,
 }
 
-struct ExportSummary {
+struct EtcdExportSummary {
     /// Where etcd starts.
     revision: u64,
     leases: u64,
@@ -46,12 +46,12 @@ struct ExportSummary {
     missed_revisions: u64,
 }
 
-pub(crate) async fn run(args: ExportArgs, flags: ResourceFlags) -> Result<(), Failure> {
+pub(crate) async fn run(args: EtcdExportArgs, flags: ResourceFlags) -> Result<(), Failure> {
     let client = flags.connect().await?.with_consistency(Consistency::Linearizable);
     let tree = client.tree(&args.tree)?;
     let users = read_users(&client, &args).await?;
     let state = tree.state().await?;
-    let ExportSummary { revision, leases, missed_revisions } =
+    let EtcdExportSummary { revision, leases, missed_revisions } =
         write_snapshot(&tree, &state, &users, &args.file).await?;
     if missed_revisions > 0 {
         print_note(&format!(
@@ -78,7 +78,7 @@ pub(crate) async fn run(args: ExportArgs, flags: ResourceFlags) -> Result<(), Fa
 }
 
 /// Refuses a snapshot that would lock root out. A stored verifier does not yield the hash that etcd needs.
-async fn read_users(client: &Client, args: &ExportArgs) -> Result<ExportedUsers, Failure> {
+async fn read_users(client: &Client, args: &EtcdExportArgs) -> Result<ExportedUsers, Failure> {
     let directory = read_directory(client, args).await?;
     let root_password_hash = match (&args.root_password_file, directory.users.get(ROOT)) {
         (Some(file), Some(_)) => Some(hash_password_file(file).await?),
@@ -95,7 +95,7 @@ async fn read_users(client: &Client, args: &ExportArgs) -> Result<ExportedUsers,
     Ok(ExportedUsers { directory, root_password_hash })
 }
 
-async fn read_directory(client: &Client, args: &ExportArgs) -> Result<EtcdUserDirectory, Failure> {
+async fn read_directory(client: &Client, args: &EtcdExportArgs) -> Result<EtcdUserDirectory, Failure> {
     if args.skip_users {
         return Ok(EtcdUserDirectory::default());
     }
@@ -122,7 +122,7 @@ async fn write_snapshot(
     state: &TreeState,
     users: &ExportedUsers,
     file: &Path,
-) -> Result<ExportSummary, Failure> {
+) -> Result<EtcdExportSummary, Failure> {
     let write_failure = |error: std::io::Error| Failure::on_path("write", file, error);
     let mut snapshot = EtcdSnapshotWriter::create(file).map_err(write_failure)?;
     let (at, mut cursor) = (Some(HistoryPosition::end_of(state.revision)), None::<Bytes>);
@@ -156,7 +156,11 @@ async fn write_snapshot(
         return Err(Failure::Failed("the tree was replaced during the export; export again".into()));
     }
     output.append_and_commit("").map_err(write_failure)?;
-    Ok(ExportSummary { revision, leases, missed_revisions: latest.revision.saturating_sub(state.revision) })
+    Ok(EtcdExportSummary {
+        revision,
+        leases,
+        missed_revisions: latest.revision.saturating_sub(state.revision),
+    })
 }
 
 fn read_failure(error: TreeError) -> Failure {

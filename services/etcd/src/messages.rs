@@ -260,7 +260,7 @@ messages! {
         auth_revision as "authRevision": u64 = 3 (uint64);
     }
     /// The request to get or delete a user, or to add a role.
-    NameRequest {
+    UserOrRoleNameRequest {
         name: String = 1 (string);
     }
     RoleRequest {

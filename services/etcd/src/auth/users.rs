@@ -5,9 +5,9 @@ use super::record::ENFORCEMENT_DELAY;
 use crate::endpoint::{Call, REQUEST_TIMEOUT};
 use crate::messages::{
     AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, ChangePasswordRequest, Empty,
-    GrantPermissionRequest, GrantRoleRequest, HeaderResponse, NameRequest, PermissionMessage, ResponseHeader,
+    GrantPermissionRequest, GrantRoleRequest, HeaderResponse, PermissionMessage, ResponseHeader,
     RevokePermissionRequest, RevokeRoleRequest, RoleGetResponse, RoleListResponse, RoleRequest,
-    UserAddRequest, UserListResponse,
+    UserAddRequest, UserListResponse, UserOrRoleNameRequest,
 };
 use crate::status::{GrpcCode, Status};
 use access::etcd::{
@@ -95,7 +95,10 @@ pub(crate) async fn change_password(
     commit(call, EtcdAuthChange::SetPassword(&request.name, password.as_ref())).await
 }
 
-pub(crate) async fn delete_user(call: &Call<'_>, request: NameRequest) -> Result<HeaderResponse, Status> {
+pub(crate) async fn delete_user(
+    call: &Call<'_>,
+    request: UserOrRoleNameRequest,
+) -> Result<HeaderResponse, Status> {
     commit(call, EtcdAuthChange::DeleteUser(&request.name)).await
 }
 
@@ -110,7 +113,10 @@ pub(crate) async fn revoke_role(
     commit(call, EtcdAuthChange::RevokeRole { user: &request.name, role: &request.role }).await
 }
 
-pub(crate) async fn add_role(call: &Call<'_>, request: NameRequest) -> Result<HeaderResponse, Status> {
+pub(crate) async fn add_role(
+    call: &Call<'_>,
+    request: UserOrRoleNameRequest,
+) -> Result<HeaderResponse, Status> {
     commit(call, EtcdAuthChange::AddRole(&request.name)).await
 }
 
@@ -146,7 +152,7 @@ pub(crate) async fn list_roles(call: &Call<'_>, _: Empty) -> Result<RoleListResp
 
 pub(crate) async fn get_user(
     call: &Call<'_>,
-    NameRequest { name }: NameRequest,
+    UserOrRoleNameRequest { name }: UserOrRoleNameRequest,
 ) -> Result<RoleListResponse, Status> {
     let (policy, header) = inspect(call, &|rights| rights.user_name() == Some(name.as_str())).await?;
     let user = policy.directory.users.get(&name).ok_or(EtcdAuthError::UserNotFound)?;

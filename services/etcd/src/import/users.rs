@@ -4,8 +4,8 @@ use super::source::ImportSource;
 use crate::auth::passwords::new_verifier;
 use crate::auth::record::{ENFORCEMENT_DELAY, UserDirectoryRecord};
 use crate::messages::{
-    AuthenticateRequest, AuthenticateResponse, Empty, NameRequest, PermissionMessage, RoleGetResponse,
-    RoleListResponse, RoleRequest, UserListResponse,
+    AuthenticateRequest, AuthenticateResponse, Empty, PermissionMessage, RoleGetResponse, RoleListResponse,
+    RoleRequest, UserListResponse, UserOrRoleNameRequest,
 };
 use crate::status::Status;
 use access::ETCD_USERS_SPACE;
@@ -77,7 +77,7 @@ async fn read_source(source: &mut ImportSource) -> Result<Option<EtcdUserDirecto
     }
     for name in users {
         let RoleListResponse { roles, .. } =
-            source.call("Auth/UserGet", &NameRequest { name: name.clone() }).await?;
+            source.call("Auth/UserGet", &UserOrRoleNameRequest { name: name.clone() }).await?;
         let mut user = EtcdUser::default();
         user.roles.extend(roles);
         if let Some(login) = source.login().filter(|login| login.name == name) {

@@ -26,7 +26,7 @@ pub(super) struct PreviousWriteBatch {
 }
 
 /// A request's place among the writes of a command that has run.
-pub(super) struct PinnedReply {
+pub(super) struct RevisionPinnedReply {
     pub(super) revision: u64,
     /// A write's, until it is sent.
     pub(super) result: Option<Result<Response, ErrorCode>>,

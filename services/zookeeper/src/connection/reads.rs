@@ -1,6 +1,6 @@
 //! Answers a run of reads from this node's replica, at its present revision or at their pinned ones, and sets their watches there.
 
-use super::pipeline::PinnedReply;
+use super::pipeline::RevisionPinnedReply;
 use super::read_kinds::{is_linearizable, joins_batch, read_path};
 use super::{ClientConnection, QueuedRequest};
 use crate::credentials::display_acl;
@@ -44,7 +44,7 @@ struct SessionReader<'a> {
     endpoint: &'a ZooKeeperEndpoint,
     session: i64,
     floor: ReadFloor,
-    pinned: &'a [PinnedReply],
+    pinned: &'a [RevisionPinnedReply],
     credentials: &'a AclIdentities,
 }
 
@@ -62,7 +62,7 @@ impl ClientConnection<'_> {
     pub(super) async fn answer_reads(
         &mut self,
         queue: &[QueuedRequest],
-        pinned: &mut [PinnedReply],
+        pinned: &mut [RevisionPinnedReply],
     ) -> Result<(), Failure> {
         let requests = select_run(queue, !pinned.is_empty());
         if self.link.socket.is_client_gone() {

@@ -1,7 +1,7 @@
 //! Sends the writes of a batch as one command, in which each is a revision of its own. The outcome says only which succeeded, so
 //! sequence numbers and most `Stat`s are read afterwards, at the position of their operation.
 
-use super::pipeline::{PinnedReply, PreviousWriteBatch};
+use super::pipeline::{PreviousWriteBatch, RevisionPinnedReply};
 use super::read_kinds::is_linearizable;
 use super::{ClientConnection, QueuedRequest, batchable, has_writes};
 use crate::operations::{CompiledWrite, is_write};
@@ -82,7 +82,7 @@ impl ClientConnection<'_> {
     async fn answer_pinned(
         &mut self,
         queue: &[QueuedRequest],
-        mut pinned: Vec<PinnedReply>,
+        mut pinned: Vec<RevisionPinnedReply>,
     ) -> Result<(), Failure> {
         while self.answered.len() < pinned.len() {
             let (next, end) = (self.answered.len(), pinned.len());
@@ -176,7 +176,7 @@ impl ResponseBuilder {
         requests: &[Vec<ZnodeOperation<'_>>],
         mut revision: u64,
         failures: &[ZnodeWriteFailure],
-    ) -> Option<Vec<PinnedReply>> {
+    ) -> Option<Vec<RevisionPinnedReply>> {
         let (mut writes, mut pinned, mut end) = (requests.iter().zip(failures), Vec::new(), 0);
         for request in batchable(queue) {
             let result = if is_write(request) {
@@ -194,7 +194,7 @@ impl ResponseBuilder {
             if result.is_some() || is_linearizable(request) {
                 end = pinned.len() + 1;
             }
-            pinned.push(PinnedReply { revision, result });
+            pinned.push(RevisionPinnedReply { revision, result });
         }
         pinned.truncate(end);
         Some(pinned)
