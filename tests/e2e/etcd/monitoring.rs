@@ -6,8 +6,6 @@ use crate::support::{Api, until};
 use serde_json::json;
 use tests::TEST_TIMEOUT;
 
-const MANUAL: &str = include_str!("../../../docs/etcd-monitoring.md");
-
 /// Every series in the manual's table of alerts exists, and they follow calls and the loss of the leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn alerts_have_their_series() {
@@ -28,8 +26,9 @@ async fn alerts_have_their_series() {
     })
     .await;
     let page = port.get("/metrics").await.text();
+    let manual = std::fs::read_to_string("../docs/etcd-monitoring.md").expect("a test runs in its package");
     let cells =
-        MANUAL.lines().filter(|line| line.starts_with("| `etcd")).filter_map(|row| row.split('|').nth(2));
+        manual.lines().filter(|line| line.starts_with("| `etcd")).filter_map(|row| row.split('|').nth(2));
     let names = Vec::from_iter(cells.flat_map(|cell| cell.split('`')).filter(|word| word.contains('_')));
     assert!(names.len() > 10, "{names:?}");
     for name in names {
@@ -58,7 +57,7 @@ async fn full_nodes_raise_the_alarm() {
     for (full, alarms_at_third) in [(1, 0), (2, 2)] {
         let process = etcd.cluster.node(full);
         process.kill().await;
-        process.set("memory_bytes_max=16777216");
+        process.set("memory_bytes_max=4194304");
         etcd.start_all().await;
         for (id, count) in [(full, full as usize), (3, alarms_at_third)] {
             let (node, reason) = (etcd.node(id), if count > 0 { "ALARM NOSPACE" } else { "" });

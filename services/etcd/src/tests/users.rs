@@ -130,7 +130,7 @@ async fn users_combine_with_tokens_and_certificates() {
     root.call("auth/disable", json!({})).await;
     assert_eq!(root.refusal("kv/range", all_keys()).await.0, 16);
     assert_eq!(anonymous.refusal("kv/range", all_keys()).await.0, 3);
-    anonymous.call("cluster/member/list", json!({})).await;
+    assert_eq!(anonymous.http("POST /v3/cluster/member/list", "{}").await.0, 200);
 }
 
 /// An unused login expires, with the error on which clients log in again.

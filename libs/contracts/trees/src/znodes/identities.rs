@@ -2,7 +2,7 @@
 
 use super::acl::{AclEntry, Credentials, Permissions};
 use bincode::{Decode, Encode};
-use std::net::IpAddr;
+use core::net::IpAddr;
 
 /// What a client has proved. [`Credentials`] is the form for format level 4, which has only digests.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
