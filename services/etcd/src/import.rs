@@ -32,8 +32,8 @@ const NUL: Bytes = Bytes::from_static(&[0]);
 
 /// Pages grow towards this size, because etcd counts all remaining keys for each.
 const PAGE_BYTES: usize = 16 << 20;
-const PAGE_KEYS_FIRST: i64 = 64;
-const PAGE_KEYS_MAX: i64 = 1_024;
+const PAGE_BYTES_MAX: usize = 2 * PAGE_BYTES;
+const PAGE_KEYS_MAX: usize = 1_024;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -169,17 +169,16 @@ impl Import {
         let mut request = RangeRequest {
             key: NUL,
             range_end: NUL,
-            limit: PAGE_KEYS_FIRST,
+            limit: 1,
             revision: self.revision,
             ..Default::default()
         };
         loop {
-            let RangeResponse { kvs, .. } = self.source.call("KV/Range", &request).await?;
+            let RangeResponse { kvs, .. } = self.source.read_page(&request, PAGE_BYTES_MAX).await?;
             let Some(last) = kvs.last() else { return Ok(()) };
             request.key = [&last.key[..], &NUL].concat().into();
-            let is_small = kvs.iter().map(|kv| kv.value.len()).sum::<usize>() < PAGE_BYTES;
             request.limit =
-                if is_small { PAGE_KEYS_MAX.min(2 * request.limit) } else { (request.limit + 1) / 2 };
+                next_page_limit(kvs.len(), kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum());
             self.load(kvs).await?;
         }
     }
@@ -330,6 +329,12 @@ impl Import {
         }
         Ok(())
     }
+}
+
+/// How many keys to ask for after a page of this size, which is not empty.
+fn next_page_limit(keys: usize, bytes: usize) -> i64 {
+    let fitting = PAGE_BYTES / (bytes / keys).max(1);
+    i64::try_from(fitting.clamp(1, PAGE_KEYS_MAX.min(2 * keys))).expect("a page has few keys")
 }
 
 /// Revision 0 is the present.

@@ -2,7 +2,7 @@
 
 use crate::framing::{Encoding, MessageBuffer, grpc_frame};
 use crate::grpc::{GRPC_CONTENT_TYPE, MESSAGE_HEADER, STATUS_HEADER, poll_piece};
-use crate::messages::{AuthenticateRequest, AuthenticateResponse, Message};
+use crate::messages::{AuthenticateRequest, AuthenticateResponse, Message, RangeRequest, RangeResponse};
 use crate::status::{GrpcCode, Status};
 use axum::http::header::{CONTENT_TYPE, TE};
 use axum::http::{HeaderMap, Request};
@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
 
 const WINDOW_BYTES: u32 = 8 << 20;
+const GRPC_MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 
 /// The time for one attempt, and for all of a call once the source has answered any.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -96,6 +97,22 @@ impl ImportSource {
         Ok(self.open(method, request).await?.0)
     }
 
+    /// Reads a page of at most `bytes_max`, or else one key. etcd limits a page only by its number of keys, but a response
+    /// begins with its length. The source may also refuse a large page or time out, so any failure leads to the single key.
+    pub(super) async fn read_page(
+        &mut self,
+        request: &RangeRequest,
+        bytes_max: usize,
+    ) -> Result<RangeResponse, Failure> {
+        if let Ok(Ok((page, _))) =
+            timeout(ATTEMPT_TIMEOUT, self.try_open("KV/Range", request, bytes_max)).await
+        {
+            return Ok(page);
+        }
+        self.disconnect();
+        self.call("KV/Range", &RangeRequest { limit: 1, ..request.clone() }).await
+    }
+
     /// The first response, and the others.
     pub(super) async fn open<M: Message>(
         &mut self,
@@ -104,13 +121,14 @@ impl ImportSource {
     ) -> Result<(M, ResponseStream), Failure> {
         let began = Instant::now();
         loop {
-            let status = match timeout(ATTEMPT_TIMEOUT, self.try_open(method, request))
-                .await
-                .unwrap_or(Err(Status::TIMEOUT))
-            {
-                Ok(opened) => return Ok(opened),
-                Err(status) => status,
-            };
+            let status =
+                match timeout(ATTEMPT_TIMEOUT, self.try_open(method, request, GRPC_MESSAGE_BYTES_MAX))
+                    .await
+                    .unwrap_or(Err(Status::TIMEOUT))
+                {
+                    Ok(opened) => return Ok(opened),
+                    Err(status) => status,
+                };
             self.disconnect();
             if !self.has_answered || status.code == GrpcCode::Unknown || began.elapsed() > RETRY_TIME {
                 let (address, advice) = (&self.address, self.advice(&status));
@@ -153,12 +171,13 @@ impl ImportSource {
         &mut self,
         method: &str,
         request: &impl Message,
+        bytes_max: usize,
     ) -> Result<(M, ResponseStream), Status> {
         let (sender, token) = match self.connection.take() {
             Some(connection) => connection,
             None => self.connect().await?,
         };
-        let mut responses = self.send(&sender, token.as_deref(), method, request).await?;
+        let mut responses = self.send(&sender, token.as_deref(), method, request, bytes_max).await?;
         let first = responses.next().await?;
         (self.connection, self.has_answered) = (Some((sender, token)), true);
         Ok((first, responses))
@@ -180,8 +199,11 @@ impl ImportSource {
             }
         };
         let Some(login) = &self.login else { return Ok((sender, None)) };
-        let AuthenticateResponse { token, .. } =
-            self.send(&sender, None, "Auth/Authenticate", login).await?.next().await?;
+        let AuthenticateResponse { token, .. } = self
+            .send(&sender, None, "Auth/Authenticate", login, GRPC_MESSAGE_BYTES_MAX)
+            .await?
+            .next()
+            .await?;
         Ok((sender, Some(token)))
     }
 
@@ -191,6 +213,7 @@ impl ImportSource {
         token: Option<&str>,
         method: &str,
         request: &impl Message,
+        bytes_max: usize,
     ) -> Result<ResponseStream, Status> {
         let url = format!(
             "{}://{}/etcdserverpb.{method}",
@@ -214,7 +237,7 @@ impl ImportSource {
             true => Err(parse_status(&head.headers)),
             false => {
                 sent?;
-                Ok(ResponseStream { body, buffer: MessageBuffer::new(Encoding::Protobuf, i32::MAX as usize) })
+                Ok(ResponseStream { body, buffer: MessageBuffer::new(Encoding::Protobuf, bytes_max) })
             }
         }
     }
