@@ -28,6 +28,9 @@ use tree_watches::{WatchHub, WatchMetrics};
 /// The time for one call to the cluster; etcd's, at its defaults.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
+/// How long a login waits for the tree's revision; below etcdctl's 2 s for connecting.
+const LOGIN_REVISION_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Patroni distrusts a node whose term goes back, as a tree's would when it moves to another group.
 const HEADER_TERM: u64 = 1;
 
@@ -165,6 +168,17 @@ impl EtcdEndpoint {
             revision: revision.cast_signed(),
             raft_term: HEADER_TERM,
         })
+    }
+
+    /// A login must succeed without a quorum, and during an import. It then reports the last revision that this node served.
+    pub(crate) async fn login_header(&self) -> Option<ResponseHeader> {
+        if !self.host.is_cut_off()
+            && let Ok(Ok(state)) =
+                tokio::time::timeout(LOGIN_REVISION_TIMEOUT, Box::pin(self.serving_state(false))).await
+        {
+            return self.header(state.revision);
+        }
+        self.header(self.served_revision.load(Ordering::Relaxed))
     }
 
     pub(crate) fn header_response(&self, revision: u64) -> HeaderResponse {

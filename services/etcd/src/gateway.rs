@@ -1,6 +1,6 @@
 //! The same methods as JSON over HTTP/1.1, and the paths that probes ask.
 
-use crate::auth::admission::ConnectionCredentials;
+use crate::auth::admission::{ConnectionCredentials, MethodAdmission};
 use crate::cluster::{CLUSTER_VERSION, SERVER_VERSION};
 use crate::endpoint::{Call, EtcdEndpoint};
 use crate::exchange::{Requests, ResponsePiece, ResponseSink, Responses};
@@ -91,14 +91,14 @@ async fn serve_call(
     authorizer: RequestAuthorizer,
     request: Request,
 ) -> Result<Response, Status> {
-    if endpoint.host.is_cut_off() && !method.is_diagnostic() {
+    if endpoint.host.is_cut_off() && !method.is_diagnostic {
         return Ok(cut_off::broken_response());
     }
     let mut client = EtcdCallCredentials::default();
-    if method.kind != MethodKind::Login {
+    if method.admission != MethodAdmission::Open {
         let (certificate, headers) = (request.extensions().get::<tls::ClientIdentity>(), request.headers());
         let trust = ConnectionCredentials::new(&endpoint, certificate, authorizer.allows_anonymous());
-        client = trust.admit(&endpoint, method.name(), headers).await?;
+        client = trust.admit(&endpoint, method.admission, headers).await?;
         authorizer.authorize(client.admitted_caller())?;
     }
     let mut responses = run_call(method, endpoint, peer, (client, authorizer), request).boxed();

@@ -1,11 +1,11 @@
 //! gRPC on one HTTP/2 connection. Its calls run in the connection's task, so replies that are ready together leave in one write.
 
-use crate::auth::admission::ConnectionCredentials;
+use crate::auth::admission::{ConnectionCredentials, MethodAdmission};
 use crate::authority::AuthorityMendingStream;
 use crate::endpoint::{Call, EtcdEndpoint};
 use crate::exchange::{Requests, ResponsePiece, ResponseSink, Responses};
 use crate::framing::Encoding;
-use crate::methods::{METHODS, Method, MethodKind, unknown_method};
+use crate::methods::{METHODS, Method, unknown_method};
 use crate::status::{GrpcCode, Status};
 use access::etcd::EtcdCallCredentials;
 use access::{BudgetHolder, MemoryAccount};
@@ -146,8 +146,7 @@ impl GrpcConnection {
     }
 
     fn must_dismiss(&self, path: &str) -> bool {
-        self.endpoint.host.is_cut_off()
-            && METHODS.iter().any(|it| it.grpc_path == path && !it.is_diagnostic())
+        self.endpoint.host.is_cut_off() && METHODS.iter().any(|it| it.grpc_path == path && !it.is_diagnostic)
     }
 
     /// Follows each `poll` of the connection. That flushes the socket, which counts as progress even if a call still waits.
@@ -220,10 +219,10 @@ impl GrpcConnection {
     }
 
     async fn admit(&self, method: &Method, headers: HeaderMap) -> Result<EtcdCallCredentials, Status> {
-        if method.kind == MethodKind::Login {
+        if method.admission == MethodAdmission::Open {
             return Ok(EtcdCallCredentials::default());
         }
-        let client = self.trust.admit(&self.endpoint, method.name(), &headers).await?;
+        let client = self.trust.admit(&self.endpoint, method.admission, &headers).await?;
         self.auth.authorize_request(client.admitted_caller())?;
         self.is_authenticated.store(true, Ordering::Relaxed);
         Ok(client)

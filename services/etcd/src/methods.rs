@@ -1,5 +1,6 @@
 //! The API's methods, with their paths in gRPC and at the gateway.
 
+use crate::auth::admission::MethodAdmission;
 use crate::auth::users;
 use crate::endpoint::{Call, EtcdEndpoint};
 use crate::exchange::{Requests, Responses};
@@ -17,7 +18,7 @@ type Handler =
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MethodKind {
     Unary,
-    /// Open to callers without credentials.
+    /// A login or a probe. No revocation ends it, and its reads reserve no memory.
     Login,
     /// Unary, but it waits for other clients.
     Blocking,
@@ -30,24 +31,35 @@ pub(crate) struct Method {
     /// Below `/v3/`.
     pub(crate) gateway_paths: &'static [&'static str],
     pub(crate) kind: MethodKind,
+    pub(crate) admission: MethodAdmission,
+    /// Whether a node that is cut off serves it: gRPC's probes, and what `etcdctl endpoint status` calls.
+    pub(crate) is_diagnostic: bool,
+    /// Whether `etcd_server_proposals_failed_total` counts its failures.
+    pub(crate) is_proposal: bool,
     handler: Handler,
 }
 
 macro_rules! method {
-    (Stream, $grpc:literal, $gateway:expr, $handler:path) => {
+    (Stream, $admission:ident, $grpc:literal, $gateway:expr, $handler:path) => {
         Method {
             grpc_path: $grpc,
             gateway_paths: &$gateway,
             kind: MethodKind::Stream,
+            admission: MethodAdmission::$admission,
+            is_diagnostic: false,
+            is_proposal: false,
             handler: |call, requests, responses| Box::pin($handler(call, requests, responses)),
         }
     };
     // A unary method that sends its response itself, because that can have any size.
-    (Unbounded, $grpc:literal, $gateway:expr, $handler:path) => {
+    (Unbounded, $admission:ident, $grpc:literal, $gateway:expr, $handler:path) => {
         Method {
             grpc_path: $grpc,
             gateway_paths: &$gateway,
             kind: MethodKind::Unary,
+            admission: MethodAdmission::$admission,
+            is_diagnostic: false,
+            is_proposal: false,
             handler: |call, requests, responses| {
                 Box::pin(async move {
                     let request = read_request($grpc, requests, responses.encoding).await?;
@@ -56,11 +68,14 @@ macro_rules! method {
             },
         }
     };
-    ($kind:ident, $grpc:literal, $gateway:expr, $handler:path) => {
+    ($kind:ident, $admission:ident, $grpc:literal, $gateway:expr, $handler:path) => {
         Method {
             grpc_path: $grpc,
             gateway_paths: &$gateway,
             kind: MethodKind::$kind,
+            admission: MethodAdmission::$admission,
+            is_diagnostic: false,
+            is_proposal: false,
             handler: |call, requests, responses| {
                 Box::pin(async move {
                     let request = read_request($grpc, requests, responses.encoding).await?;
@@ -74,64 +89,125 @@ macro_rules! method {
 const HEALTH_WATCH_PATH: &str = "/grpc.health.v1.Health/Watch";
 
 pub(crate) static METHODS: &[Method] = &[
-    method!(Unbounded, "/etcdserverpb.KV/Range", ["kv/range"], kv::range),
-    method!(Unary, "/etcdserverpb.KV/Put", ["kv/put"], kv::put),
-    method!(Unbounded, "/etcdserverpb.KV/Txn", ["kv/txn"], kv::txn),
-    method!(Unbounded, "/etcdserverpb.KV/DeleteRange", ["kv/deleterange"], kv::delete_range),
-    method!(Unary, "/etcdserverpb.KV/Compact", ["kv/compaction"], kv::compact),
-    method!(Stream, "/etcdserverpb.Watch/Watch", ["watch"], watch::serve),
-    method!(Unary, "/etcdserverpb.Lease/LeaseGrant", ["lease/grant"], lease::grant),
-    method!(Unary, "/etcdserverpb.Lease/LeaseRevoke", ["lease/revoke", "kv/lease/revoke"], lease::revoke),
-    method!(Stream, "/etcdserverpb.Lease/LeaseKeepAlive", ["lease/keepalive"], lease::keep_alive),
+    method!(Unbounded, Admitted, "/etcdserverpb.KV/Range", ["kv/range"], kv::range),
+    method!(Unary, Admitted, "/etcdserverpb.KV/Put", ["kv/put"], kv::put).proposal(),
+    method!(Unbounded, Admitted, "/etcdserverpb.KV/Txn", ["kv/txn"], kv::txn).proposal(),
+    method!(Unbounded, Admitted, "/etcdserverpb.KV/DeleteRange", ["kv/deleterange"], kv::delete_range)
+        .proposal(),
+    method!(Unary, KnownUser, "/etcdserverpb.KV/Compact", ["kv/compaction"], kv::compact).proposal(),
+    method!(Stream, Admitted, "/etcdserverpb.Watch/Watch", ["watch"], watch::serve),
+    method!(Unary, KnownUser, "/etcdserverpb.Lease/LeaseGrant", ["lease/grant"], lease::grant).proposal(),
+    method!(
+        Unary,
+        KnownUser,
+        "/etcdserverpb.Lease/LeaseRevoke",
+        ["lease/revoke", "kv/lease/revoke"],
+        lease::revoke
+    )
+    .proposal(),
+    method!(Stream, KnownUser, "/etcdserverpb.Lease/LeaseKeepAlive", ["lease/keepalive"], lease::keep_alive),
     method!(
         Unbounded,
+        KnownUser,
         "/etcdserverpb.Lease/LeaseTimeToLive",
         ["lease/timetolive", "kv/lease/timetolive"],
         lease::time_to_live
     ),
-    method!(Unbounded, "/etcdserverpb.Lease/LeaseLeases", ["lease/leases", "kv/lease/leases"], lease::list),
-    method!(Unary, "/etcdserverpb.Cluster/MemberList", ["cluster/member/list"], cluster::list_members),
-    method!(Unary, "/etcdserverpb.Maintenance/Status", ["maintenance/status"], cluster::status),
-    method!(Unary, "/etcdserverpb.Maintenance/Alarm", ["maintenance/alarm"], cluster::alarm),
-    method!(Unary, "/etcdserverpb.Maintenance/Defragment", ["maintenance/defragment"], cluster::defragment),
-    method!(Blocking, "/etcdserverpb.Maintenance/Hash", ["maintenance/hash"], cluster::hash),
-    method!(Blocking, "/etcdserverpb.Maintenance/HashKV", ["maintenance/hashkv"], cluster::hash),
-    method!(Login, "/etcdserverpb.Auth/Authenticate", ["auth/authenticate"], users::authenticate),
-    method!(Unary, "/etcdserverpb.Auth/AuthStatus", ["auth/status"], users::status),
-    method!(Unary, "/etcdserverpb.Auth/AuthEnable", ["auth/enable"], users::enable),
-    method!(Unary, "/etcdserverpb.Auth/AuthDisable", ["auth/disable"], users::disable),
-    method!(Unary, "/etcdserverpb.Auth/UserAdd", ["auth/user/add"], users::add_user),
-    method!(Unary, "/etcdserverpb.Auth/UserGet", ["auth/user/get"], users::get_user),
-    method!(Unary, "/etcdserverpb.Auth/UserList", ["auth/user/list"], users::list_users),
-    method!(Unary, "/etcdserverpb.Auth/UserDelete", ["auth/user/delete"], users::delete_user),
-    method!(Unary, "/etcdserverpb.Auth/UserChangePassword", ["auth/user/changepw"], users::change_password),
-    method!(Unary, "/etcdserverpb.Auth/UserGrantRole", ["auth/user/grant"], users::grant_role),
-    method!(Unary, "/etcdserverpb.Auth/UserRevokeRole", ["auth/user/revoke"], users::revoke_role),
-    method!(Unary, "/etcdserverpb.Auth/RoleAdd", ["auth/role/add"], users::add_role),
-    method!(Unary, "/etcdserverpb.Auth/RoleGet", ["auth/role/get"], users::get_role),
-    method!(Unary, "/etcdserverpb.Auth/RoleList", ["auth/role/list"], users::list_roles),
-    method!(Unary, "/etcdserverpb.Auth/RoleDelete", ["auth/role/delete"], users::delete_role),
-    method!(Unary, "/etcdserverpb.Auth/RoleGrantPermission", ["auth/role/grant"], users::grant_permission),
-    method!(Unary, "/etcdserverpb.Auth/RoleRevokePermission", ["auth/role/revoke"], users::revoke_permission),
-    method!(Blocking, "/v3lockpb.Lock/Lock", ["lock/lock"], election::lock),
-    method!(Unary, "/v3lockpb.Lock/Unlock", ["lock/unlock"], election::unlock),
-    method!(Blocking, "/v3electionpb.Election/Campaign", ["election/campaign"], election::campaign),
-    method!(Unary, "/v3electionpb.Election/Proclaim", ["election/proclaim"], election::proclaim),
-    method!(Unary, "/v3electionpb.Election/Leader", ["election/leader"], election::leader),
-    method!(Stream, "/v3electionpb.Election/Observe", ["election/observe"], election::observe),
-    method!(Unary, "/v3electionpb.Election/Resign", ["election/resign"], election::resign),
-    method!(Login, "/grpc.health.v1.Health/Check", [], health::check),
+    method!(
+        Unbounded,
+        KnownUser,
+        "/etcdserverpb.Lease/LeaseLeases",
+        ["lease/leases", "kv/lease/leases"],
+        lease::list
+    ),
+    method!(
+        Unary,
+        MemberList,
+        "/etcdserverpb.Cluster/MemberList",
+        ["cluster/member/list"],
+        cluster::list_members
+    )
+    .diagnostic(),
+    method!(Unary, Admitted, "/etcdserverpb.Maintenance/Status", ["maintenance/status"], cluster::status)
+        .diagnostic(),
+    method!(Unary, KnownUser, "/etcdserverpb.Maintenance/Alarm", ["maintenance/alarm"], cluster::alarm),
+    method!(
+        Unary,
+        Root,
+        "/etcdserverpb.Maintenance/Defragment",
+        ["maintenance/defragment"],
+        cluster::defragment
+    ),
+    method!(Blocking, Root, "/etcdserverpb.Maintenance/Hash", ["maintenance/hash"], cluster::hash),
+    method!(Blocking, Root, "/etcdserverpb.Maintenance/HashKV", ["maintenance/hashkv"], cluster::hash),
+    method!(Login, Open, "/etcdserverpb.Auth/Authenticate", ["auth/authenticate"], users::authenticate)
+        .diagnostic(),
+    method!(Unary, ValidLogin, "/etcdserverpb.Auth/AuthStatus", ["auth/status"], users::status),
+    method!(Unary, ValidLogin, "/etcdserverpb.Auth/AuthEnable", ["auth/enable"], users::enable),
+    method!(Unary, ValidLogin, "/etcdserverpb.Auth/AuthDisable", ["auth/disable"], users::disable),
+    method!(Unary, ValidLogin, "/etcdserverpb.Auth/UserAdd", ["auth/user/add"], users::add_user),
+    method!(Unary, ValidLogin, "/etcdserverpb.Auth/UserGet", ["auth/user/get"], users::get_user),
+    method!(Unary, ValidLogin, "/etcdserverpb.Auth/UserList", ["auth/user/list"], users::list_users),
+    method!(Unary, ValidLogin, "/etcdserverpb.Auth/UserDelete", ["auth/user/delete"], users::delete_user),
+    method!(
+        Unary,
+        ValidLogin,
+        "/etcdserverpb.Auth/UserChangePassword",
+        ["auth/user/changepw"],
+        users::change_password
+    ),
+    method!(Unary, ValidLogin, "/etcdserverpb.Auth/UserGrantRole", ["auth/user/grant"], users::grant_role),
+    method!(Unary, ValidLogin, "/etcdserverpb.Auth/UserRevokeRole", ["auth/user/revoke"], users::revoke_role),
+    method!(Unary, ValidLogin, "/etcdserverpb.Auth/RoleAdd", ["auth/role/add"], users::add_role),
+    method!(Unary, ValidLogin, "/etcdserverpb.Auth/RoleGet", ["auth/role/get"], users::get_role),
+    method!(Unary, ValidLogin, "/etcdserverpb.Auth/RoleList", ["auth/role/list"], users::list_roles),
+    method!(Unary, ValidLogin, "/etcdserverpb.Auth/RoleDelete", ["auth/role/delete"], users::delete_role),
+    method!(
+        Unary,
+        ValidLogin,
+        "/etcdserverpb.Auth/RoleGrantPermission",
+        ["auth/role/grant"],
+        users::grant_permission
+    ),
+    method!(
+        Unary,
+        ValidLogin,
+        "/etcdserverpb.Auth/RoleRevokePermission",
+        ["auth/role/revoke"],
+        users::revoke_permission
+    ),
+    method!(Blocking, KnownUser, "/v3lockpb.Lock/Lock", ["lock/lock"], election::lock),
+    method!(Unary, KnownUser, "/v3lockpb.Lock/Unlock", ["lock/unlock"], election::unlock),
+    method!(
+        Blocking,
+        KnownUser,
+        "/v3electionpb.Election/Campaign",
+        ["election/campaign"],
+        election::campaign
+    ),
+    method!(Unary, KnownUser, "/v3electionpb.Election/Proclaim", ["election/proclaim"], election::proclaim),
+    method!(Unary, KnownUser, "/v3electionpb.Election/Leader", ["election/leader"], election::leader),
+    method!(Stream, KnownUser, "/v3electionpb.Election/Observe", ["election/observe"], election::observe),
+    method!(Unary, KnownUser, "/v3electionpb.Election/Resign", ["election/resign"], election::resign),
+    method!(Login, Open, "/grpc.health.v1.Health/Check", [], health::check).diagnostic(),
     Method {
         grpc_path: HEALTH_WATCH_PATH,
         gateway_paths: &[],
         kind: MethodKind::Login,
+        admission: MethodAdmission::Open,
+        is_diagnostic: true,
+        is_proposal: false,
         handler: |call, requests, responses| Box::pin(health::watch(call, requests, responses)),
     },
 ];
 
 /// Parts of the lowercase paths of etcd's other methods, and the commands that replace them.
-const REPLACEMENTS: [(&str, &str); 4] =
-    [("snapshot", "backup"), ("member", "node"), ("leader", "group"), ("downgrade", "upgrade")];
+const REPLACEMENTS: [(&str, &str); 4] = [
+    ("snapshot", "`flotilla backup`, or `flotilla etcd export` for a file that etcd can restore"),
+    ("member", "`flotilla node`"),
+    ("leader", "`flotilla group`"),
+    ("downgrade", "`flotilla upgrade`"),
+];
 
 impl Method {
     pub(crate) fn name(&self) -> &'static str {
@@ -141,9 +217,12 @@ impl Method {
         }
     }
 
-    /// Whether a node that is cut off serves it: gRPC's probes, and what `etcdctl endpoint status` calls.
-    pub(crate) fn is_diagnostic(&self) -> bool {
-        matches!(self.name(), "Check" | "HealthWatch" | "Status" | "MemberList" | "Authenticate")
+    const fn diagnostic(self) -> Self {
+        Self { is_diagnostic: true, ..self }
+    }
+
+    const fn proposal(self) -> Self {
+        Self { is_proposal: true, ..self }
     }
 
     pub(crate) fn counters<'a>(&self, endpoint: &'a EtcdEndpoint) -> &'a MethodCallCounters {
@@ -181,7 +260,7 @@ impl Method {
 
 pub(crate) fn unknown_method(path: &str) -> Status {
     let message = match REPLACEMENTS.iter().find(|(part, _)| path.to_ascii_lowercase().contains(part)) {
-        Some((_, command)) => format!("flotilla does not implement {path}: use `flotilla {command}`"),
+        Some((_, command)) => format!("flotilla does not implement {path}: use {command}"),
         None => format!("unknown method {path}"),
     };
     Status::new(GrpcCode::Unimplemented, message)

@@ -20,8 +20,6 @@ const NODE_METRICS: [(&str, &str); 5] = [
     ("flotilla_peer_probe_failures_total", "etcd_network_peer_sent_failures_total"),
 ];
 
-const WRITE_METHODS: [&str; 6] = ["Put", "Txn", "DeleteRange", "Compact", "LeaseGrant", "LeaseRevoke"];
-
 type GrpcMethodLabels = [(&'static str, &'static str); 3];
 
 pub(crate) async fn render_page(endpoint: &EtcdEndpoint) -> Result<String, Status> {
@@ -108,7 +106,7 @@ fn write_leader_metrics(endpoint: &EtcdEndpoint, group: Option<TreeGroupView>, p
 }
 
 fn write_call_metrics(endpoint: &EtcdEndpoint, page: &mut MetricsText) {
-    let writes = METHODS.iter().filter(|method| WRITE_METHODS.contains(&method.name()));
+    let writes = METHODS.iter().filter(|method| method.is_proposal);
     let failed: u64 =
         writes.map(|it| it.counters(endpoint).by_code[GrpcCode::Unavailable as usize].load(Relaxed)).sum();
     page.single(

@@ -15,6 +15,23 @@ const NO_CERTIFICATE: Refusal<'_> = Refusal {
     remedy: "give it a certificate from a CA in services.etcd.client_authority",
 };
 
+/// What a method demands of its caller before its handler runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MethodAdmission {
+    /// Nothing. The call does not authenticate its connection either.
+    Open,
+    /// `Admitted`, unless the list of members is public.
+    MemberList,
+    /// Access to the port, which is checked without a quorum. The method needs no user, or its handler checks that.
+    Admitted,
+    /// A login token, if there is one, must be valid. The handler checks the user.
+    ValidLogin,
+    /// Any user, while authentication is enabled.
+    KnownUser,
+    /// The role `root`, while authentication is enabled.
+    Root,
+}
+
 /// Who a connection's client is in a call without a token.
 pub(crate) struct ConnectionCredentials(EtcdCallCredentials);
 
@@ -37,35 +54,33 @@ impl ConnectionCredentials {
         self.0.caller == Caller::Nobody
     }
 
-    /// The client of a call to the method of this name.
+    /// The client of a call, if it meets the demand of its method.
     pub(crate) async fn admit(
         &self,
         endpoint: &EtcdEndpoint,
-        method: &str,
+        admission: MethodAdmission,
         headers: &HeaderMap,
     ) -> Result<EtcdCallCredentials, Status> {
         let client = self.identify(endpoint, headers)?;
-        match (method, &client.caller, &client.claim) {
-            ("MemberList", ..) if endpoint.has_public_member_list => {}
+        match (admission, &client.caller, &client.claim) {
+            (MethodAdmission::Open, ..) => {}
+            (MethodAdmission::MemberList, ..) if endpoint.has_public_member_list => {}
             (_, Caller::Nobody, EtcdUserClaim::Anonymous) => {
                 if endpoint.client_authority.is_some() {
                     endpoint.host.refusals().record(NO_CERTIFICATE, &"it gets `user name is empty`");
                 }
                 return Err(Status::USER_EMPTY);
             }
-            // These need no user, or their handlers check it. They may have to work without a quorum.
-            ("Range" | "Put" | "DeleteRange" | "Txn" | "Watch" | "Status" | "MemberList", caller, _) => {
+            (MethodAdmission::Admitted | MethodAdmission::MemberList, caller, _) => {
                 if *caller == Caller::Nobody {
                     endpoint.rights_of(&client, true).await?;
                 }
             }
-            ("Defragment" | "Hash" | "HashKV", ..) => {
-                endpoint.rights_of(&client, false).await?.check_root()?
-            }
-            _ if ["Auth", "User", "Role"].iter().any(|prefix| method.starts_with(prefix)) => {
+            (MethodAdmission::Root, ..) => endpoint.rights_of(&client, false).await?.check_root()?,
+            (MethodAdmission::ValidLogin, ..) => {
                 endpoint.rights_of(&client, false).await?;
             }
-            _ => endpoint.rights_of(&client, false).await?.check_known()?,
+            (MethodAdmission::KnownUser, ..) => endpoint.rights_of(&client, false).await?.check_known()?,
         }
         Ok(client)
     }

@@ -40,7 +40,12 @@ pub(crate) async fn authenticate(
 ) -> Result<AuthenticateResponse, Status> {
     if call.checks_tokens() {
         match call.host.identify(&request.password) {
-            Ok(_) => return Ok(AuthenticateResponse { header: call.header(0), token: request.password }),
+            Ok(_) => {
+                return Ok(AuthenticateResponse {
+                    header: call.login_header().await,
+                    token: request.password,
+                });
+            }
             Err(error) if error.code.class() == ErrorClass::Unauthenticated => {}
             Err(error) => return Err(error.into()),
         }
@@ -56,7 +61,7 @@ pub(crate) async fn authenticate(
     if token == Err(TOO_MANY_LOGINS) {
         call.host.refusals().record(LOGIN_QUEUE_FULL, &call.peer);
     }
-    Ok(AuthenticateResponse { header: call.header(0), token: token? })
+    Ok(AuthenticateResponse { token: token?, header: call.login_header().await })
 }
 
 pub(crate) async fn status(call: &Call<'_>, _: Empty) -> Result<AuthStatusResponse, Status> {

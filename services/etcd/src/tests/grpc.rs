@@ -24,7 +24,7 @@ async fn malformed_calls_fail_alone() {
 
     for (path, body, code, text) in [
         ("/etcdserverpb.KV/RangeStream", put.clone(), 12, "unknown method"),
-        ("/etcdserverpb.Maintenance/Snapshot", frame(b""), 12, "flotilla backup"),
+        ("/etcdserverpb.Maintenance/Snapshot", frame(b""), 12, "flotilla etcd export"),
         (PUT, [&[1], &put[1..]].concat(), 12, "compressed"),
         (PUT, put[..7].to_vec(), 3, "unexpected EOF"),
         (PUT, Vec::new(), 13, "no request"),

@@ -49,6 +49,8 @@ async fn a_user_reaches_only_its_ranges() {
     enable(&anonymous).await;
     assert_eq!(anonymous.refusal("kv/range", all_keys()).await, (3, "etcdserver: user name is empty".into()));
     assert_eq!(auth(&anonymous, "authenticate", json!({"name": "app", "password": "root"})).await["code"], 3);
+    let login = auth(&anonymous, "authenticate", json!({"name": "app", "password": "app"})).await;
+    assert_eq!(login["header"]["revision"], "3");
     let app = log_in(&anonymous, "app").await;
     app.put("w", "1").await;
     app.call("lock/lock", json!({"name": "b"})).await;

@@ -124,12 +124,12 @@ func (c *authComparison) logIn(user, password string) {
 	etcd, flotilla := c.serversFor(anonymous)
 	request, asJSON := &pb.AuthenticateRequest{Name: user, Password: password}, c.oneIn(4)
 	want, got := etcd.send(request, asJSON), flotilla.send(request, asJSON)
-	// Tokens differ, and flotilla answers a login without reading the revision.
 	if want["token"] != nil && got["token"] != nil {
 		c.logins[user] = &userLogin{password, want["token"].(string), got["token"].(string), true}
-	} else {
-		c.expectEqual(user, request, want, got)
+		// Each server has its own form of tokens.
+		got["token"] = want["token"]
 	}
+	c.expectEqual(user, request, want, got)
 }
 
 func (c *authComparison) send(user string, request message) {
