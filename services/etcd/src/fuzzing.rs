@@ -1,9 +1,12 @@
 //! The check that tests/fuzz runs on the framing and the decoding of requests.
 
+use crate::auth::passwords::parse_hash;
 use crate::authority::Http2FrameScanner;
 use crate::framing::{Encoding, MessageBuffer, check_transaction_parts, grpc_frame};
 use crate::kv::transaction::Transaction;
 use crate::messages::{Message, TxnRequest, WatchRequest};
+use access::etcd::EtcdUserClaim;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 
 const TRANSACTION: &str = r#"{"compare":[{"key":"YQ==","target":"MOD","modRevision":"7"}],"success":[{"request_put":{"key":"YQ==",
@@ -12,11 +15,13 @@ const TRANSACTION: &str = r#"{"compare":[{"key":"YQ==","target":"MOD","modRevisi
 /// HTTP/2's preface, and the head of a frame with 64 bytes of headers.
 const HEADERS_START: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\x40\x01\x04\0\0\0\x01";
 
-/// Reads `input` as HTTP/2's headers, and as a stream of requests in both encodings.
+/// Reads `input` as a login token, a password's hash, HTTP/2's headers, and as a stream of requests in both encodings.
 ///
 /// # Panics
 /// If the messages depend on how the stream is cut, or one changes on its way through JSON.
 pub fn check(input: &[u8]) {
+    EtcdUserClaim::from_token(&String::from_utf8_lossy(input));
+    parse_hash(&BASE64_STANDARD.encode(input));
     check_transaction_parts(&input.repeat(1 + trees::INSTRUCTIONS_MAX / input.len().max(1))).ok();
     let [whole, in_pieces] = [usize::MAX, 3].map(|piece_bytes| {
         let (mut stream, mut scanner) = ([HEADERS_START, input].concat(), Http2FrameScanner::new());
@@ -42,7 +47,16 @@ pub fn samples() -> Vec<Vec<u8>> {
     let frame =
         Encoding::Json.decode::<TxnRequest>(TRANSACTION.into()).and_then(|request| grpc_frame(&request));
     let watch = br#"{"create_request":{"key":"YQ==","filters":["NOPUT"],"x":"\"}"}} {"progress_request":{}}"#;
-    vec![TRANSACTION.into(), frame.expect("it is valid"), watch.into()]
+    let (token, hash) = (format!("etcd.61.7.{}", "0".repeat(128)), format!("$2b$04${}", ".".repeat(53)));
+    let headers = b"\x83\x41\x03a,b\x40\x0a:authority\x81\x1f\x7e\x01#";
+    vec![
+        TRANSACTION.into(),
+        frame.expect("it is valid"),
+        watch.into(),
+        token.into(),
+        hash.into(),
+        headers.into(),
+    ]
 }
 
 fn split(encoding: Encoding, input: &[u8], piece_bytes: usize) -> Vec<Bytes> {

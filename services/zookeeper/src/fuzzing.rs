@@ -1,16 +1,20 @@
 //! The check that tests/fuzz runs on the decoding of requests.
 
 use crate::operations::{CompiledWrite, is_write};
+use crate::sasl::DigestMd5Response;
 use bytes::{Bytes, BytesMut};
 use client::tree::TreeCommand;
 use trees::znodes::{Credentials, SessionTicket, ZnodeCommand};
 use zookeeper_wire::{AclEntry, ConnectRequest, MultiOperations, REQUEST_BYTES_MAX, Request, take_frame};
 
-/// Reads `input` as what a client sends.
+/// Reads `input` as what a client sends, and as its answer in SASL.
 ///
 /// # Panics
 /// If a message changes when it is encoded and decoded again, or a write gives no valid command.
 pub fn check(input: &[u8]) {
+    if let Some(response) = DigestMd5Response::parse(input, "n") {
+        response.verify(b"secret");
+    }
     let (mut input, mut output) = (BytesMut::from(input), BytesMut::new());
     let take =
         |buffer: &mut BytesMut| take_frame(buffer, usize::MAX).ok().flatten().expect("it is one frame");
@@ -54,5 +58,6 @@ pub fn samples() -> Vec<Vec<u8>> {
     let mut output = BytesMut::new();
     ConnectRequest { timeout_ms: 4_000, ..ConnectRequest::default() }.encode(&mut output);
     requests.iter().for_each(|request| request.encode(1, &mut output));
-    vec![output.into()]
+    let sasl = r#"username="\é",realm="r",nonce="n",cnonce="c",digest-uri="u",response=0,qop=auth,authzid=é"#;
+    vec![output.into(), sasl.into()]
 }

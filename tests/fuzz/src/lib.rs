@@ -20,7 +20,7 @@ pub struct Target {
 }
 
 /// All of them.
-pub const TARGETS: [Target; 30] = [
+pub const TARGETS: [Target; 31] = [
     Target { name: "backup", check: backup::read_entries, samples: backup::sample_entries },
     Target { name: "batch", check: batch::check, samples: batch::samples },
     Target {
@@ -104,9 +104,14 @@ pub const TARGETS: [Target; 30] = [
         check: service_tftp::fuzzing::check,
         samples: || vec![b"\0\x01boot\0octet\0tsize\x000\0".to_vec(), b"\0\x03\0\x01data".to_vec()],
     },
-    Target { name: "trees", check: trees::fuzzing::check, samples: trees::fuzzing::samples },
+    Target {
+        name: "trees",
+        check: trees::fuzzing::check,
+        samples: || [trees::fuzzing::samples(), trees::fuzzing::level_5_samples()].concat(),
+    },
     Target { name: "websocket", check: service_bus::fuzzing::check, samples: service_bus::fuzzing::samples },
     Target { name: "wire", check: |input| drop(wire::talk(input)), samples: wire::samples },
+    Target { name: "x509", check: tls::fuzzing::check, samples: tls::fuzzing::samples },
 ];
 
 impl Target {

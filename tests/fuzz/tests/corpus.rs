@@ -4,7 +4,7 @@ use std::process::Command;
 
 const ARCHIVE: &str = "corpus.tar.gz";
 
-/// Every target has a corpus, and finds no fault in it.
+/// Every target has a corpus, and finds no fault in it or in its samples.
 #[test]
 fn the_corpus_shows_no_fault() {
     let corpus = tempfile::tempdir().unwrap();
@@ -12,6 +12,7 @@ fn the_corpus_shows_no_fault() {
     for target in fuzz::TARGETS {
         let inputs = Vec::from_iter(std::fs::read_dir(corpus.path().join(target.name)).into_iter().flatten());
         assert!(!inputs.is_empty(), "{} has no corpus: run tests/fuzz/run", target.name);
+        (target.samples)().iter().for_each(|sample| target.check(sample));
         for input in inputs {
             let input = input.unwrap();
             println!("{}/{}", target.name, input.file_name().display());

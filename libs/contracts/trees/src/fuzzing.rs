@@ -1,6 +1,8 @@
 //! A tree in memory, and the check that tests/fuzz runs on it.
 
-use crate::command::{Instruction, LoadedItem, TreeCommand};
+use crate::command::{
+    Instruction, LoadedItem, Relation, StoredValueDependency, TreeCommand, ValueComparison,
+};
 use crate::entry::KeyCounters;
 use crate::key_range::KeyRange;
 use crate::layout::TreeRoot;
@@ -53,7 +55,8 @@ pub fn check(mut input: &[u8]) {
             }
         }
         shard.answer(message, 100);
-        shard.advance(10_000);
+        // Copies of values last 10 s, and must reach a later command.
+        shard.advance(if shard.scratch.is_empty() { 10_000 } else { 3_000 });
         shard.assert_consistent();
     }
 }
@@ -109,6 +112,44 @@ pub fn samples() -> Vec<Vec<u8>> {
     ];
     let queries = queries.map(|kind| proto::encode(&TreeQuery { kind, has_values: true, cursor: None }));
     let messages = commands.iter().flat_map(TreeCommand::encode).chain(queries);
+    vec![messages.flat_map(|message| [vec![message.len() as u8], message]).flatten().collect()]
+}
+
+/// Valid inputs with the commands of format level 5.
+#[doc(hidden)]
+pub fn level_5_samples() -> Vec<Vec<u8>> {
+    let (range, put) =
+        (KeyRange::Prefix(&b"k"[..]), || Instruction::Put { key: b"k", value: b"v", lease: Some(0) });
+    let staged = proto::encode(&TreeCommand::Transaction(vec![put()]));
+    let comparison = ValueComparison {
+        range,
+        relation: Relation::Less,
+        operand: b"w",
+        failing_keys: Vec::new(),
+        has_more_failures: false,
+    };
+    let dependency = |comparison| StoredValueDependency { instruction: 0, since: 2, comparison };
+    let commands = [
+        TreeCommand::Znodes(ZnodeCommand::OpenSession {
+            session: 9,
+            password_hash: [1; 20],
+            timeout_ms: 4_000,
+            ttl_ms: 25_000,
+        }),
+        TreeCommand::Znodes(ZnodeCommand::WriteAll {
+            ticket: SessionTicket { session: 9, epoch: 2 },
+            credentials: Default::default(),
+            now_ms: 5,
+            requests: ["/a", "/"].map(|path| vec![ZnodeOperation::Delete { path, version: -1 }]).into(),
+            renews_session: true,
+        }),
+        TreeCommand::StagePart { upload: 7, part: 0, bytes: &staged },
+        TreeCommand::CopyValues(vec![range]),
+        TreeCommand::RunStaged { upload: 7, parts: 1 },
+        TreeCommand::ValueTransaction(vec![put()], vec![dependency(None), dependency(Some(comparison))]),
+        TreeCommand::RaiseFloor(100),
+    ];
+    let messages = commands.iter().flat_map(TreeCommand::encode);
     vec![messages.flat_map(|message| [vec![message.len() as u8], message]).flatten().collect()]
 }
 

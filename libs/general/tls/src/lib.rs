@@ -19,6 +19,9 @@ mod compat;
 mod config;
 mod error_messages;
 mod files;
+#[cfg(any(test, debug_assertions))]
+#[doc(hidden)]
+pub mod fuzzing;
 mod mode;
 mod peers;
 mod plain_http;

@@ -1,9 +1,9 @@
 //! Parses the fields of a certificate of any version (RFC 5280, section 4.1).
 
 use rustls::pki_types::CertificateDer;
-use yasna::models::TaggedDerValue;
-use yasna::tags::TAG_UTCTIME;
-use yasna::{ASN1Result, BERReader, Tag};
+use yasna::models::{GeneralizedTime, TaggedDerValue, UTCTime};
+use yasna::tags::{TAG_GENERALIZEDTIME, TAG_UTCTIME};
+use yasna::{ASN1Error, ASN1ErrorKind, ASN1Result, BERReader, Tag};
 
 const EXTENDED_KEY_USAGE: [u64; 4] = [2, 5, 29, 37];
 const CLIENT_AUTH: [u64; 9] = [1, 3, 6, 1, 5, 5, 7, 3, 2];
@@ -80,7 +80,31 @@ pub(crate) fn parse_validity(certificate: &CertificateDer<'_>) -> Option<Validit
 }
 
 fn split_sequence(sequence: &[u8]) -> ASN1Result<Vec<Vec<u8>>> {
+    check_lengths(sequence).ok_or(ASN1Error::new(ASN1ErrorKind::Invalid))?;
     yasna::parse_der(sequence, |items| items.collect_sequence_of(|item| item.read_der()))
+}
+
+/// `None` unless every value, at any depth, ends within its parent. yasna overflows when it skips one with a length near 2^64.
+fn check_lengths(encoded: &[u8]) -> Option<()> {
+    const CONSTRUCTED: u8 = 0x20;
+    const LONG_TAG: u8 = 0x1f;
+    let mut pending = vec![encoded];
+    while let Some(values) = pending.pop() {
+        let Some((&[tag, first], rest)) = values.split_first_chunk::<2>() else { continue };
+        let (length, rest) = match first {
+            _ if tag & LONG_TAG == LONG_TAG => return None,
+            0..=0x7f => (usize::from(first), rest),
+            0x81..=0x83 => {
+                let (digits, rest) = rest.split_at_checked(usize::from(first & 0x7f))?;
+                (digits.iter().fold(0_usize, |length, digit| length * 256 + usize::from(*digit)), rest)
+            }
+            _ => return None,
+        };
+        let (content, rest) = rest.split_at_checked(length)?;
+        pending.push(rest);
+        pending.extend((tag & CONSTRUCTED != 0).then_some(content));
+    }
+    Some(())
 }
 
 fn extension_allows_client_auth(extension: &[u8]) -> ASN1Result<bool> {
@@ -99,16 +123,29 @@ fn is_oid(encoded: &[u8], expected: &[u64]) -> bool {
 
 /// Years up to 2049 are encoded as `UTCTime`, later ones as `GeneralizedTime`.
 fn parse_asn1_time(reader: BERReader<'_, '_>) -> ASN1Result<i64> {
-    Ok(match reader.lookahead_tag()? {
-        TAG_UTCTIME => reader.read_utctime()?.datetime().unix_timestamp(),
-        _ => reader.read_generalized_time()?.datetime().unix_timestamp(),
-    })
+    let time = reader.read_tagged_der()?;
+    let seconds = match (time.tag(), time.value()) {
+        (TAG_UTCTIME, text) => UTCTime::parse(text).map(|time| time.datetime().unix_timestamp()),
+        // Only the RFC's form: yasna panics if an offset from UTC leads beyond the year 9999.
+        (TAG_GENERALIZEDTIME, text @ [digits @ .., b'Z']) if digits.iter().all(u8::is_ascii_digit) => {
+            GeneralizedTime::parse(text).map(|time| time.datetime().unix_timestamp())
+        }
+        _ => None,
+    };
+    seconds.ok_or(ASN1Error::new(ASN1ErrorKind::Invalid))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use rcgen::{CertificateParams, KeyPair, date_time_ymd};
+
+    /// A client's certificate is parsed before its signature is checked, so a time or a length that overflows must not panic.
+    #[test]
+    fn overflows_are_refused() {
+        let parsed = crate::fuzzing::samples().into_iter().map(|it| CertificateFields::parse(&it).is_some());
+        assert_eq!(Vec::from_iter(parsed), [true, false, false]);
+    }
 
     /// Both time encodings parse, and other bytes do not.
     #[test]

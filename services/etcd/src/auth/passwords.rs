@@ -61,7 +61,7 @@ fn to_text(hash: &HashParts) -> String {
     hash.format_for_version(bcrypt::Version::TwoB)
 }
 
-fn parse_hash(encoded: &str) -> Option<HashParts> {
+pub(crate) fn parse_hash(encoded: &str) -> Option<HashParts> {
     let hash: HashParts = String::from_utf8(BASE64_STANDARD.decode(encoded).ok()?).ok()?.parse().ok()?;
     ACCEPTED_COSTS.contains(&hash.get_cost()).then_some(hash)
 }
