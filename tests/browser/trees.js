@@ -11,6 +11,7 @@ const MARKUP = "<img src=x onerror=alert(1)>";
 
 /** @typedef {(number | string)[]} ZooKeeperRequest Its opcode and its fields. */
 
+const EPHEMERAL = 1;
 const EPHEMERAL_SEQUENTIAL = 3;
 
 /** @returns {ZooKeeperRequest} */
@@ -147,6 +148,32 @@ test("trees", BOUNDED, async (t) => {
     await choose("History");
     await expectColumn(2, ["deleted", MARKUP, "first\\u0000"]);
     await audit(page, "zookeeper-history");
+    await page.getByRole("link", { name: /^0x/ }).nth(1).click();
+    await page.locator("main pre").filter({ hasText: MARKUP }).waitFor();
+    await choose("gone");
+    await page.getByText("This znode was deleted.").waitFor();
+  });
+
+  await t.test("a semaphore leads to its waiters", async () => {
+    const claims = [create(`/pool/${"a".repeat(32)}`, "holder", EPHEMERAL), create("/pool-__lock__/b__lock__", "waiter", EPHEMERAL_SEQUENTIAL)];
+    await openSession(port + 181, [create("/pool"), create("/pool-__lock__"), ...claims]);
+    await page.goto(`${url(2)}/trees/zookeeper/lock?path=/pool`);
+    await expectColumn(3, ["holder"]);
+    await choose("/pool-__lock__");
+    await expectColumn(3, ["waiter"]);
+  });
+
+  await t.test("long names and binary values fit the window, and a typed path may end in a slash", async () => {
+    const [name, value] = ["long".repeat(100), "\0".repeat(5000)];
+    await put(value, name);
+    await openSession(port + 181, [create("/wide"), create(`/wide/${name}`, value)]);
+    for (const listing of ["tree/etcd?prefix=long", "zookeeper?path=wide/"]) {
+      await page.goto(`${url(2)}/trees/${listing}`);
+      assert(await page.locator("main .wide").evaluate((table) => table.scrollWidth <= table.clientWidth), listing);
+      await follow(name);
+      assert.equal(await page.locator("main pre").textContent(), "\\u0000".repeat(5000));
+      assert(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), listing);
+    }
   });
 
   await t.test("a tree gets another retention, and is deleted", async () => {

@@ -12,19 +12,16 @@ use crate::listing::{ListPosition, list_keys};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use client::tree::{Tree, TreeEntry, TreeError, TreeRefusal};
-use links::{PREVIEW_BYTES, history_url, key_link, lease_link, render_heading, render_preview, view_url};
+use links::{history_url, key_link, lease_link, render_heading, view_url};
 use maud::html;
-use service_cli::escape::{escape_line, escape_multiline};
+use service_cli::escape::escape_line;
 use service_cli::terminal::format_bytes;
-use service_host::html::{Tone, badge, breadcrumbs, render_table, url_encode};
+use service_host::html::{Tone, badge, breadcrumbs, render_preview, render_table, render_value, url_encode};
 use service_host::{ConsolePageRequest, Failure, Host, Markup, PageNotFound};
 use summary::{TREE_PATH, render_summary, render_trees, tree_url};
 
 const KEYS_PER_PAGE: usize = 100;
 const VERSIONS_PER_PAGE: usize = 20;
-
-/// How much of a value a key's page shows.
-const SHOWN_BYTES_MAX: usize = 64 << 10;
 
 pub(crate) async fn render(host: Host, request: ConsolePageRequest) -> Result<Markup, Failure> {
     if request.path.is_empty() {
@@ -93,7 +90,7 @@ async fn render_keys(
         (render_table("Keys", &["key", "value", "size", "revision", "version", "lease"], html! {
             @for entry in &page.entries {
                 tr {
-                    td { (key_link(tree, &entry.key)) }
+                    td.keys { (key_link(tree, &entry.key)) }
                     (render_version(tree, entry))
                 }
             }
@@ -114,10 +111,7 @@ async fn render_history(tree: &Tree, key: &[u8], newest: Option<u64>) -> Result<
             @if let Some(prefix) = locks::lock_prefix(entry.counters.lease, key) {
                 div.toolbar { a.button href=(view_url(tree, "lock", prefix)) { "Holder and waiters" } }
             }
-            @if entry.value.len() > PREVIEW_BYTES {
-                @let shown = &entry.value[..entry.value.len().min(SHOWN_BYTES_MAX)];
-                pre tabindex="0" { (escape_multiline(shown)) @if shown.len() < entry.value.len() { "…" } }
-            }
+            (render_value(&entry.value))
         }
         (render_table("Versions", &["value", "size", "revision", "version", "lease"], html! {
             @for entry in versions.iter().take(VERSIONS_PER_PAGE) {

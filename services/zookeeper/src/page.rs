@@ -7,21 +7,18 @@ mod locks;
 mod sessions;
 
 use crate::endpoint::TREE;
-use crate::znode_reader::{StoredZnode, ZnodeLookup, child_path, lineage, read_children, read_znodes};
-use cells::{describe_acl, next_page_link, render_with_clients, session_link, view_url};
+use crate::znode_reader::{StoredZnode, ZnodeLookup, child_path, read_children, read_znodes};
+use cells::{describe_acl, next_page_link, render_lineage, render_with_clients, session_link, view_url};
 use client::tree::{Tree, TreeError, TreeRefusal};
 use lock_queue::LockClaim;
 use maud::html;
-use service_cli::escape::{escape_line, escape_multiline};
+use service_cli::escape::escape_line;
 use service_cli::terminal::{format_bytes, format_duration_ms};
 use service_host::html::{
-    ROWS_PER_PAGE, breadcrumbs, copyable, empty_state, facts, format_time, render_table,
+    ROWS_PER_PAGE, copyable, empty_state, facts, format_time, render_table, render_value,
 };
 use service_host::{ConsolePage, ConsolePageRequest, Failure, Host, Markup, PageNotFound};
 use trees::znodes::{ZnodeKind, data_key, is_valid_path};
-
-/// How much of a znode's data is shown.
-const PREVIEW_BYTES: usize = 4 << 10;
 
 pub(crate) fn console_page() -> ConsolePage {
     ConsolePage::new("ZooKeeper", render).tab_of("trees").with_menu_link().count_scans("zookeeper responses")
@@ -29,7 +26,8 @@ pub(crate) fn console_page() -> ConsolePage {
 
 async fn render(host: Host, request: ConsolePageRequest) -> Result<Markup, Failure> {
     let parameter = |name| request.query.get(name).map(String::as_str).filter(|text| !text.is_empty());
-    let (tree, path) = (host.client().tree(TREE)?, parameter("path").unwrap_or("/"));
+    let path = format!("/{}", parameter("path").unwrap_or_default().trim_matches('/'));
+    let (tree, path) = (host.client().tree(TREE)?, path.as_str());
     let state = match tree.state().await {
         Err(TreeError::Refused(TreeRefusal::NoTree)) => {
             let first_step = copyable("flotilla zookeeper import HOST:2181");
@@ -61,7 +59,7 @@ async fn render_browser(host: &Host, tree: &Tree, path: &str, first: &str) -> Re
         if tree.history(&data_key(path), None, 1).await?.is_empty() {
             return Err(PageNotFound::new("there is no such znode").into());
         }
-        return Ok(html! { (render_lineage(path)) (empty_state("This znode was deleted.", history)) });
+        return Ok(html! { (render_lineage(path, None)) (empty_state("This znode was deleted.", history)) });
     };
     let owner = match stored.stat().ephemeral_owner {
         0 => html! {},
@@ -74,7 +72,7 @@ async fn render_browser(host: &Host, tree: &Tree, path: &str, first: &str) -> Re
     let lookups = Vec::from_iter(paths.iter().map(|path| ZnodeLookup { path, at, has_data: false }));
     let (_, children) = read_znodes(tree, &lookups, lookups.len()).await?;
     Ok(html! {
-        (render_lineage(path))
+        (render_lineage(path, None))
         form.toolbar method="get" action="/trees/zookeeper" {
             input type="search" name="path" value=(path) placeholder="Path" aria-label="Path";
             button { "Show" }
@@ -91,7 +89,7 @@ async fn render_browser(host: &Host, tree: &Tree, path: &str, first: &str) -> Re
             (render_table("Children", &["name", "kind", "size", "children", "version"], html! {
                 @for ((name, path), child) in names.iter().zip(&paths).zip(children.iter().flatten()) {
                     tr data-name=(name) {
-                        td { a href=(view_url("", path)) { (escape_line(name)) } }
+                        td.keys { a href=(view_url("", path)) { (escape_line(name)) } }
                         td { (describe_kind(child)) }
                         td.number { (format_bytes(child.stat().data_length as u64)) }
                         td.number { (child.stat().num_children) }
@@ -104,14 +102,8 @@ async fn render_browser(host: &Host, tree: &Tree, path: &str, first: &str) -> Re
     })
 }
 
-fn render_lineage(path: &str) -> Markup {
-    let mut links = Vec::from_iter(lineage(path).skip(1).map(|path| (last_name(path), view_url("", path))));
-    links.reverse();
-    breadcrumbs(&Vec::from_iter(links.iter().map(|(name, url)| (*name, &url[..]))), last_name(path))
-}
-
 fn render_znode(stored: &StoredZnode) -> Markup {
-    let (stat, shown) = (stored.stat(), &stored.data[..stored.data.len().min(PREVIEW_BYTES)]);
+    let stat = stored.stat();
     let written = |zxid: i64, time: i64| html! { @if zxid == 0 { "built in" } @else { (format_time(time)) ", zxid " (format!("{zxid:#x}")) } };
     html! {
         (facts(&[
@@ -123,7 +115,7 @@ fn render_znode(stored: &StoredZnode) -> Markup {
             ("Children", html! { (stat.num_children) }),
             ("ACL", html! { (describe_acl(&stored.znode.directory.acl)) }),
         ]))
-        @if !shown.is_empty() { pre tabindex="0" { (escape_multiline(shown)) @if shown.len() < stored.data.len() { "…" } } }
+        (render_value(&stored.data))
     }
 }
 
@@ -134,8 +126,4 @@ fn describe_kind(stored: &StoredZnode) -> Markup {
         ZnodeKind::Ttl(ttl_ms) => html! { "TTL " (format_duration_ms(ttl_ms)) },
         _ => html! { "persistent" },
     }
-}
-
-fn last_name(path: &str) -> &str {
-    path.rsplit('/').next().filter(|name| !name.is_empty()).unwrap_or("Root")
 }

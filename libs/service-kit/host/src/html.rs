@@ -23,6 +23,7 @@ mod action;
 mod components;
 mod field;
 mod listing;
+mod values;
 
 pub use action::ActionForm;
 pub use components::{
@@ -31,3 +32,5 @@ pub use components::{
 };
 pub use field::FormField;
 pub use listing::{Listing, ROWS_PER_PAGE};
+#[doc(hidden)]
+pub use values::{render_preview, render_value};

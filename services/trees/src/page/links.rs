@@ -9,13 +9,6 @@ use service_cli::escape::escape_line;
 use service_host::Markup;
 use service_host::html::breadcrumbs;
 
-/// How much of a value a table shows.
-pub(super) const PREVIEW_BYTES: usize = 300;
-
-pub(super) fn render_preview(value: &[u8]) -> Markup {
-    html! { code { (escape_line(&value[..value.len().min(PREVIEW_BYTES)])) } @if value.len() > PREVIEW_BYTES { "…" } }
-}
-
 pub(super) fn view_url(tree: &Tree, view: &str, key: &[u8]) -> String {
     format!("{}/{view}?key={}", tree_url(tree.name()), URL_SAFE_NO_PAD.encode(key))
 }

@@ -1,11 +1,11 @@
 //! etcd's locks and elections. Each contender writes the key `NAME/LEASE`, and the oldest key below `NAME/` holds or leads.
 
-use super::links::{key_link, lease_link, next_page_link, render_heading, render_preview, view_url};
+use super::links::{key_link, lease_link, next_page_link, render_heading, view_url};
 use client::tree::{HistoryPosition, KeyRange, RangeOptions, Tree, TreeEntry, TreeError};
 use maud::html;
 use service_cli::escape::escape_line;
 use service_host::Markup;
-use service_host::html::{ROWS_PER_PAGE, Tone, badge, render_table};
+use service_host::html::{ROWS_PER_PAGE, Tone, badge, render_preview, render_table};
 
 /// A part of a lock's queue at one revision.
 #[derive(Default)]
@@ -41,9 +41,9 @@ pub(super) async fn render_locks(tree: &Tree, first: &[u8]) -> Result<Markup, Tr
     Ok(html! {
         (render_heading(tree, "Locks and elections"))
         (render_table("Locks and elections", &["name", "holder's lease", "value", "waiters"], html! { @for row in &rows { tr { (row) } } }))
-        @if rows.is_empty() { p.empty { "No client holds a lock or leads an election." } }
+        @if rows.is_empty() { p.empty { "No etcd client holds a lock or leads an election. The tab ZooKeeper has the locks of znodes." } }
         @if let Some(next) = prefixes.get(ROWS_PER_PAGE) { (next_page_link(&view_url(tree, "locks", &[]), next)) }
-        p.small.soft.below { "These are keys of the form " code { "NAME/LEASE" } ". A lock that is a single key appears with its lease." }
+        p.small.soft.below { "These are keys of the form " code { "NAME/LEASE" } ". A lock that is a single key appears under Leases." }
     })
 }
 

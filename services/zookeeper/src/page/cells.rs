@@ -2,14 +2,12 @@
 
 use crate::credentials::display_acl;
 use crate::session_clients::{SessionClient, SessionClientLocator};
+use crate::znode_reader::lineage;
 use maud::html;
 use service_cli::escape::escape_line;
 use service_host::html::{breadcrumbs, render_table, url_encode};
 use service_host::{Failure, Host, Markup};
 use trees::znodes::AclEntry;
-
-/// How much of a znode's data a table shows.
-const CELL_BYTES: usize = 300;
 
 /// `view` is empty for the znode itself, and otherwise begins with `/`.
 pub(super) fn view_url(view: &str, path: &str) -> String {
@@ -33,11 +31,17 @@ pub(super) fn next_page_link(url: &str, first: &str) -> Markup {
 }
 
 pub(super) fn render_heading(title: &str) -> Markup {
-    breadcrumbs(&[("Root", "/trees/zookeeper")], &escape_line(title))
+    breadcrumbs(&[("Root", "/trees/zookeeper")], title)
 }
 
-pub(super) fn render_preview(data: &[u8]) -> Markup {
-    html! { code { (escape_line(&data[..data.len().min(CELL_BYTES)])) } @if data.len() > CELL_BYTES { "…" } }
+/// The way back from a znode, or from its page with the title `view`.
+pub(super) fn render_lineage(path: &str, view: Option<&str>) -> Markup {
+    let last_name =
+        |path: &str| escape_line(path.rsplit('/').next().filter(|name| !name.is_empty()).unwrap_or("Root"));
+    let parents = lineage(path).skip(usize::from(view.is_none()));
+    let links = Vec::from_iter(parents.map(|path| (last_name(path), view_url("", path))));
+    let links = Vec::from_iter(links.iter().rev().map(|(name, url)| (name.as_str(), url.as_str())));
+    breadcrumbs(&links, &view.map_or_else(|| last_name(path), str::to_owned))
 }
 
 /// A table whose rows each belong to a session. It adds the columns for the session and its client.

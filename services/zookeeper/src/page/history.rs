@@ -1,10 +1,10 @@
 //! The retained versions of a znode, which may have been deleted.
 
-use super::cells::{describe_acl, next_page_link, render_heading, render_preview, session_link, view_url};
+use super::cells::{describe_acl, next_page_link, render_lineage, session_link, view_url};
 use client::tree::{Tree, TreeEntry};
 use maud::html;
 use service_cli::terminal::{format_bytes, format_duration_ms};
-use service_host::html::{Tone, badge, format_time, render_table};
+use service_host::html::{Tone, badge, format_time, render_preview, render_table, render_value};
 use service_host::{Failure, Markup};
 use trees::znodes::{ZnodeAttributes, ZnodeDirectory, data_key, directory_key};
 
@@ -21,7 +21,8 @@ pub(super) async fn render_history(
     let directory = tree.history(&directory_key(path), newest, VERSIONS_PER_PAGE + 1).await?;
     let url = view_url("/history", path);
     Ok(html! {
-        (render_heading(&format!("History of {path}")))
+        (render_lineage(path, Some("History")))
+        @if let Some(entry) = data.first() { (render_value(&entry.value)) }
         (render_versions(&url, "Data", &["zxid", "data", "size", "version", "time", "owner"], &data, render_data))
         (render_versions(&url, "Children and ACL", &["zxid", "children", "ACL"], &directory, render_directory))
         @if retention_ms > 0 {
@@ -44,7 +45,7 @@ fn render_versions(
         (render_table(title, columns, html! {
             @for entry in versions.iter().take(VERSIONS_PER_PAGE) {
                 tr {
-                    td.number { (format!("{:#x}", entry.counters.modified)) }
+                    td.number { a href={ (url) "&from=" (entry.counters.modified) } { (format!("{:#x}", entry.counters.modified)) } }
                     @if entry.is_deletion() { td colspan=(columns.len() - 1) { (badge(Tone::Warning, "deleted")) } }
                     @else { (render_cells(entry)) }
                 }
@@ -64,7 +65,7 @@ fn render_data(entry: &TreeEntry) -> Markup {
         td.keys { (render_preview(&entry.value)) }
         td.number { (format_bytes(entry.value_bytes as u64)) }
         td.number { (entry.counters.version - 1) }
-        td { (format_time(attributes.modified_ms)) }
+        td.nowrap { (format_time(attributes.modified_ms)) }
         td { @if entry.counters.lease > 0 { (session_link(entry.counters.lease)) } }
     }
 }

@@ -42,6 +42,8 @@ pub(super) struct LockQueue {
     pub(super) total: u64,
     /// Whether a client is acquiring a lease of Curator's semaphore. It creates the lease first, and then waits until few enough exist.
     pub(super) is_acquiring: bool,
+    /// For a semaphore: the path of the lock at which clients wait for a lease.
+    pub(super) waiters_path: Option<String>,
     page_start: Option<LockClaim>,
     limit: usize,
     /// Sequence numbers.

@@ -1,13 +1,13 @@
 //! The locks, elections and semaphores, and the holders and waiters of one.
 
-use super::cells::{next_page_link, render_heading, render_preview, render_with_clients, view_url};
+use super::cells::{next_page_link, render_heading, render_lineage, render_with_clients, view_url};
 use super::lock_queue::{LockClaim, LockClaimMode, LockQueue};
 use crate::census::ephemeral_owner;
 use crate::znode_reader::{child_path, read_children};
 use client::tree::{KeyRange, RangeOptions, Tree, TreeEntry, TreeError};
 use maud::html;
 use service_cli::escape::escape_line;
-use service_host::html::{ROWS_PER_PAGE, Tone, badge};
+use service_host::html::{ROWS_PER_PAGE, Tone, badge, render_preview};
 use service_host::{Failure, Host, Markup};
 use trees::znodes::{children_prefix, data_key};
 
@@ -57,7 +57,10 @@ pub(super) async fn render_lock(
     }
     let table = render_with_clients(host, "Holders and waiters", &["state", "znode", "data"], rows).await?;
     Ok(html! {
-        (render_heading(path))
+        (render_lineage(path, Some("Holders and waiters")))
+        @if let Some(lock) = &queue.waiters_path {
+            p { "The clients that wait for this semaphore are the contenders of " a href=(view_url("/lock", lock)) { (escape_line(lock)) } "." }
+        }
         (table)
         @if queue.total == 0 { p.empty { "No client holds this lock." } }
         @if let Some(next) = queue.page.get(ROWS_PER_PAGE) { (next_page_link(&view_url("/lock", path), &next.name)) }
@@ -72,7 +75,9 @@ fn lock_prefix(lease: i64, key: &[u8]) -> Option<&[u8]> {
 /// A semaphore has a lock beside it, which clients hold while they acquire a lease.
 async fn read_queue(tree: &Tree, path: &str, first: &str, limit: usize) -> Result<LockQueue, TreeError> {
     let (prefix, mut queue) = (children_prefix(path), LockQueue::new(first, limit));
-    let is_kazoo_semaphore = tree.get(data_key(&format!("{path}-__lock__"))).await?.is_some();
+    let kazoo_lock = format!("{path}-__lock__");
+    let is_kazoo_semaphore = tree.get(data_key(&kazoo_lock)).await?.is_some();
+    queue.waiters_path = is_kazoo_semaphore.then_some(kazoo_lock);
     let keep = |entry: TreeEntry| {
         if let Some(session) = ephemeral_owner(entry.counters.lease, &entry.key)
             && let Some(claim) = LockClaim::parse(&entry.key[prefix.len()..], session)
@@ -87,6 +92,9 @@ async fn read_queue(tree: &Tree, path: &str, first: &str, limit: usize) -> Resul
     if let Some(semaphore) = path.strip_suffix("/leases") {
         let lock = child_path(semaphore, "locks");
         queue.is_acquiring = !read_children(tree, (lock.as_str(), state.revision), "", 1).await?.is_empty();
+        if queue.is_acquiring {
+            queue.waiters_path = Some(lock);
+        }
     }
     Ok(queue)
 }
