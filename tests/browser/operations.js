@@ -145,7 +145,8 @@ test("Nodes and Access, with tokens", BOUNDED, async (t) => {
     assert.equal(await statusFor(rotated.result, "app1"), 404);
     const revoked = await act(row("app"), "Revoke");
     await eventually(async () => assert.equal(await statusFor(rotated.result, "app1"), 401));
-    await cluster.sh([created, rotated, revoked].map(({ command }) => command).join(" && "));
+    await writeFile(join(folder, "FILE"), "ZOOKEEPER_USERNAME=ada\nZOOKEEPER_PASSWORD=one\n", { mode: 0o600 });
+    await cluster.sh([`cd '${folder}'`, created.command, rotated.command, revoked.command].join(" && "));
 
     await page.getByRole("link", { name: "Audit log" }).click();
     await page.getByRole("row", { name: "DELETE /v1/tokens/app" }).filter({ hasText: "first" }).first().waitFor();
