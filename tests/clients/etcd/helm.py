@@ -108,6 +108,9 @@ def check_values(sandbox):
         "backup.enabled=true": "one destination",
     }.items():
         assert message in sandbox.shell(f"{template} --set {value}", succeeds=False), value
+    # `helm upgrade --reuse-values` omits the defaults that the installed chart lacks.
+    sandbox.shell(f"{template} --set services.etcd.enabled=true,tls.clientAuthority=null")
+    assert '"ca.crt", path: client-' in sandbox.shell(f"{template} --set tls.clientAuthority.existingSecret=own,tls.clientAuthority.key=null")
     options = "backup.existingClaim=,backup.s3Url=s3://backups/orders,backup.tokenSecret=own,bootstrap=false"
     options += ",persistence.storageClass=fast,nodeSelector.disk=ssd,imagePullSecrets[0].name=own"
     options += ",services.balancer.mode=redirect,services.balancer.listeners.https.port=8443"

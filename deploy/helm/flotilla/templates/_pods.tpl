@@ -44,11 +44,11 @@ securityContext: {{ (include "flotilla.baseContainer" . | fromYaml).securityCont
             - { key: {{ quote $values.tls.keys.certificate }}, path: node.pem }
             - { key: {{ quote $values.tls.keys.key }}, path: node-key.pem }
             {{- end }}
-      {{- if and .isNode $values.tls.clientAuthority.existingSecret }}
+      {{- if and .isNode ($values.tls.clientAuthority).existingSecret }}
       - secret:
           name: {{ quote $values.tls.clientAuthority.existingSecret }}
           items:
-            - { key: {{ quote $values.tls.clientAuthority.key }}, path: client-authority.pem }
+            - { key: {{ $values.tls.clientAuthority.key | default "ca.crt" | quote }}, path: client-authority.pem }
       {{- end }}
       - secret:
           name: {{ .tokenSecret | default (include "flotilla.tokenSecret" .root) | quote }}

@@ -30,7 +30,7 @@
     {{- end }}
     {{- $_ := set $settings (printf "services.%s.enabled" $name) true }}
     {{- $_ := set $settings (printf "services.%s.listen" $name) (join "," $addresses) }}
-    {{- if and $.Values.tls.clientAuthority.existingSecret (has $name (list "etcd" "zookeeper")) (not .public) }}
+    {{- if and ($.Values.tls.clientAuthority).existingSecret (has $name (list "etcd" "zookeeper")) (not .public) }}
       {{- $_ := set $settings (printf "services.%s.client_authority" $name) "/etc/flotilla/client-authority.pem" }}
     {{- end }}
     {{- if eq $name "kafka" }}
