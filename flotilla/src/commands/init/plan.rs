@@ -168,10 +168,15 @@ impl ClusterPlan {
     }
 
     /// The services that get the clients' authority. A public one does not, because it would then refuse anonymous callers.
+    /// Nor does one for which the operator has set `client_authority`.
     pub(super) fn services_with_client_certificates(&self) -> Vec<&str> {
         let public = self.settings.iter().find(|setting| field_of(setting) == "access.public");
         let is_public =
             |name: &str| public.is_some_and(|list| list.split(['=', ',']).any(|it| it.trim() == name));
+        let is_overridden = |name: &str| {
+            let field = format!("services.{name}.client_authority");
+            self.settings.iter().any(|setting| field_of(setting) == field)
+        };
         let defaults = ServicesConfig::default();
         let has_setting = |name: &str| {
             defaults.1.get(name).is_some_and(|all| all.iter().any(|it| it.setting.name == "client_authority"))
@@ -179,7 +184,7 @@ impl ClusterPlan {
         self.services
             .iter()
             .map(String::as_str)
-            .filter(|name| has_setting(name) && !is_public(name))
+            .filter(|name| has_setting(name) && !is_public(name) && !is_overridden(name))
             .collect()
     }
 
@@ -352,6 +357,10 @@ mod tests {
             let plan = ClusterPlanArgs { hosts, services, set, ..args() }.apply_to(None).unwrap();
             let text = plan.node_config(1, "a", Path::new("/unused")).unwrap();
             assert_eq!(text.lines().find_map(|line| line.strip_prefix("client_authority = ")), expected);
+            assert_eq!(
+                plan.services_with_client_certificates().contains(&"etcd"),
+                text.contains(CLIENT_AUTHORITY_FILE)
+            );
         }
     }
 
