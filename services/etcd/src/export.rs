@@ -13,6 +13,7 @@ use access::etcd::{EtcdUserDirectory, ROOT};
 use bytes::Bytes;
 use client::tree::{HistoryPosition, KeyRange, Tree, TreeError, TreeRefusal, TreeState};
 use client::{Client, Code, Consistency, Error};
+use common::text::read_text_file;
 use serde_json::json;
 use service_cli::terminal::print_note;
 use service_cli::{Failure, ResourceFlags};
@@ -22,6 +23,7 @@ use trees::{QueryKind, TreeQuery};
 
 const PAGE_BYTES: u32 = 256 << 10;
 const PAGE_LEASES: usize = 1_000;
+const PASSWORD_FILE_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct EtcdExportArgs {
@@ -109,7 +111,8 @@ async fn read_directory(client: &Client, args: &EtcdExportArgs) -> Result<EtcdUs
 }
 
 async fn hash_password_file(file: &Path) -> Result<String, Failure> {
-    let text = std::fs::read_to_string(file).map_err(|error| Failure::on_path("read", file, error))?;
+    let text = read_text_file(file, PASSWORD_FILE_BYTES_MAX)
+        .map_err(|error| Failure::on_path("read", file, error))?;
     let Some(password) = text.lines().next().filter(|line| !line.is_empty()) else {
         return Err(Failure::Usage(format!("the first line of {} has no password", file.display())));
     };

@@ -3,9 +3,9 @@
 //! A change is answered only after the leases on the old record have run out. So no call that follows it is judged by that
 //! record, although calls do not read it and the writer needs no answer from any node. A node with calls keeps renewing its lease.
 
-use super::record::{READ_LEASE, UserDirectoryRecord};
+use super::record::{AuthEnabledMarker, READ_LEASE, UserDirectoryRecord};
 use crate::status::Status;
-use access::etcd::EtcdAccessPolicy;
+use access::etcd::{EtcdAccessPolicy, EtcdUserDirectory};
 use bytes::Bytes;
 use client::{Consistency, Value};
 use parking_lot::Mutex;
@@ -33,6 +33,7 @@ pub(crate) struct AccessPolicyCache {
     /// Reading it creates its space, so that later reads do not depend on the controller.
     pub(super) record: UserDirectoryRecord,
     stale_record: UserDirectoryRecord,
+    pub(super) marker: AuthEnabledMarker,
     lease: watch::Sender<AccessPolicyLease>,
     last_call: Mutex<Instant>,
     /// Changes at one node take turns. Otherwise each would send the whole record again for each of the others.
@@ -62,6 +63,7 @@ impl AccessPolicyCache {
             timeout,
             record: UserDirectoryRecord::new(&client, tree, Consistency::Follower),
             stale_record: UserDirectoryRecord::new(&client, tree, Consistency::Stale { lag_ms_max: None }),
+            marker: AuthEnabledMarker::new(host, tree),
             lease: watch::Sender::new(AccessPolicyLease::default()),
             last_call: Mutex::new(Instant::now()),
             change_turn: tokio::sync::Mutex::new(()),
@@ -83,7 +85,8 @@ impl AccessPolicyCache {
     /// The latest record, and its policy.
     pub(super) async fn read(&self) -> Result<(Option<Value>, Arc<EtcdAccessPolicy>), Status> {
         let stored = if self.has_format_level().await? { self.record.read().await? } else { None };
-        self.decode(stored.as_ref()).map(|policy| (stored, policy))
+        let policy = self.policy_of(stored.as_ref()).await?;
+        Ok((stored, policy))
     }
 
     pub(super) async fn has_format_level(&self) -> Result<bool, Status> {
@@ -126,7 +129,7 @@ impl AccessPolicyCache {
         // The last copy may be days old, if the node had no calls.
         let has_users = self.has_format_level().await?;
         let stored = if has_users { self.stale_record.read_if_space_is_known().await? } else { None };
-        self.decode(stored.as_ref())
+        self.policy_of(stored.as_ref()).await
     }
 
     /// Returns when the running renewal began. It is a task, because the call that starts it may not be polled again.
@@ -145,15 +148,28 @@ impl AccessPolicyCache {
 
     /// Also starts the next renewal in time, unless a call has done that.
     async fn renew(self: Arc<Self>, began: Instant) {
-        let read = self.read().await.map(|(_, policy)| policy);
+        let read = self.read().await;
+        let is_enabled = matches!(&read, Ok((Some(_), policy)) if policy.directory.is_enabled);
+        let read = read.map(|(_, policy)| policy);
         let continues = read.is_ok() && self.last_call.lock().elapsed() < RENEWAL_PERIOD;
         self.lease.send_replace(AccessPolicyLease { last_read: Some((began, read)), renewing_since: None });
+        // An import and the restore of one tree write only the record.
+        if is_enabled && let Err(error) = self.marker.create().await {
+            tracing::debug!(%error, "cannot record that authentication is enabled; the next renewal tries again");
+        }
         if continues && timeout_at(began + READ_LEASE / 2, self.host.stopping()).await.is_err() {
             let is_latest = matches!(self.lease.borrow().last_read, Some((latest, _)) if latest == began);
             if is_latest {
                 self.start_renewal();
             }
         }
+    }
+
+    async fn policy_of(&self, stored: Option<&Value>) -> AccessPolicyResult {
+        if stored.is_none() && self.marker.exists().await? {
+            return Ok(Arc::new(EtcdAccessPolicy::new(EtcdUserDirectory::lost())));
+        }
+        self.decode(stored)
     }
 
     fn decode(&self, stored: Option<&Value>) -> AccessPolicyResult {

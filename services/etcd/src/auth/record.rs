@@ -3,6 +3,7 @@
 use access::ETCD_USERS_SPACE;
 use access::etcd::EtcdUserDirectory;
 use client::{Client, Code, Error, Value};
+use service_host::Host;
 use service_recipes::missing_space_as_empty;
 use std::time::Duration;
 
@@ -50,5 +51,43 @@ impl UserDirectoryRecord {
     ) -> Result<bool, Error> {
         let guarded = self.space.transaction().when(&self.key, Value::unchanged(stored));
         Ok(guarded.put(&self.key, proto::encode(new)).commit().await?.held)
+    }
+}
+
+/// Tells a lost record from one that never existed: see [`EtcdUserDirectory::marker_space`].
+pub(super) struct AuthEnabledMarker {
+    space: Client,
+    /// Its calls create the space.
+    creator: Client,
+    /// In the tree's shard, so that a read needs no other group.
+    key: String,
+}
+
+impl AuthEnabledMarker {
+    pub(super) fn new(host: &Host, tree: &str) -> Self {
+        let name = EtcdUserDirectory::marker_space(tree).expect("a port serves the tree");
+        Self {
+            space: host
+                .client()
+                .space(name)
+                .with_consistency(client::Consistency::Stale { lag_ms_max: None }),
+            creator: host.space().space(name),
+            key: EtcdUserDirectory::key(tree),
+        }
+    }
+
+    pub(super) async fn create(&self) -> Result<(), Error> {
+        if self.space.is_space_unknown_locally() {
+            self.creator.get(&self.key).await?;
+        }
+        Ok(())
+    }
+
+    /// A node that stops calls no space unknown, so a read confirms it.
+    pub(super) async fn exists(&self) -> Result<bool, Error> {
+        if self.space.is_space_unknown_locally() {
+            return Ok(false);
+        }
+        missing_space_as_empty(self.space.get(&self.key).await.map(|_| true))
     }
 }

@@ -211,6 +211,9 @@ async fn commit(call: &Call<'_>, change: EtcdAuthChange<'_>) -> Result<HeaderRes
         check_manager(call, &rights)?;
         let mut directory = policy.directory.clone();
         directory.apply(change)?;
+        if matches!(change, EtcdAuthChange::Enable) {
+            call.policy.marker.create().await?;
+        }
         let author = rights.user_name().map(|name| format!(", as the user {name:?}")).unwrap_or_default();
         audit.0 = Some(format!("{}: {}{author}", call.port.tree, describe(change)));
         if call.policy.record.replace(stored.as_ref(), &directory).await? {

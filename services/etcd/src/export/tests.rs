@@ -1,7 +1,7 @@
 //! The snapshot's bytes, and exports of a changing tree. `tests/clients/etcd/migration.py` restores exports into a real etcd.
 
 use super::snapshot::{EtcdSnapshotWriter, ExportedUsers};
-use super::write_snapshot;
+use super::{hash_password_file, write_snapshot};
 use crate::messages::KeyValue;
 use access::etcd::{KeyRangeAccess, KeyRangePermission, ROOT};
 use client::tree::{KeyRange, TreeCommand};
@@ -85,4 +85,14 @@ async fn an_export_has_one_revision() {
     assert!(fs::read(&file).unwrap() == snapshot_bytes(&keys, -1, 4, &users), "the snapshots differ");
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     assert_eq!(fs::read_dir(&folder).unwrap().count(), 1);
+}
+
+/// A byte order mark, a line end or UTF-16 does not become part of root's password.
+#[tokio::test]
+async fn a_password_file_from_windows_is_read() {
+    let (file, text) = (tempfile::NamedTempFile::new().unwrap(), "\u{feff}pä ss\r\n");
+    for bytes in [text.as_bytes().to_vec(), text.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
+        fs::write(file.path(), bytes).unwrap();
+        assert!(bcrypt::verify("pä ss", &hash_password_file(file.path()).await.unwrap()).unwrap());
+    }
 }

@@ -146,3 +146,19 @@ async fn a_login_expires() {
     })
     .await;
 }
+
+/// The loss of the users, as in a group that is given up, admits nobody until the operator says so.
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_users_do_not_open_the_tree() {
+    let (node, anonymous) = super::start(&[]).await;
+    enable(&anonymous).await;
+    node.client.space(access::ETCD_USERS_SPACE).delete("{etcd}").await.unwrap();
+    tokio::time::sleep(crate::auth::record::ENFORCEMENT_DELAY).await;
+    assert_eq!(anonymous.refusal("kv/range", all_keys()).await.0, 3);
+    assert!(node.http("GET /v1/services/data", "").await.1.contains("space delete flotilla-etcd-auth"));
+    assert_eq!(node.http("DELETE /v1/spaces/flotilla-etcd-auth", "").await.0, 200);
+    test_support::until("it is open", async || {
+        auth(&anonymous, "user/list", json!({})).await["code"].is_null()
+    })
+    .await;
+}

@@ -11,7 +11,7 @@ pub const ROOT: &str = "root";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct EtcdUserDirectory {
-    /// While it is set, the user `root` has the role `root`.
+    /// While it is set, the user `root` has the role `root`, unless the directory was [lost](Self::lost).
     pub is_enabled: bool,
     /// One less than etcd's auth revision.
     pub change_count: u64,
@@ -58,6 +58,21 @@ impl EtcdUserDirectory {
     /// Where it is stored; the braces put it into the tree's shard.
     pub fn key(tree: &str) -> String {
         format!("{{{tree}}}")
+    }
+
+    /// The empty space whose existence says that the tree has had authentication enabled. The controller keeps spaces, so it
+    /// outlasts the loss of the tree's shard. `None` for a tree that no port serves.
+    pub fn marker_space(tree: &str) -> Option<&'static str> {
+        match tree {
+            "etcd" => Some("flotilla-etcd-auth"),
+            "etcd-events" => Some("flotilla-etcd-events-auth"),
+            _ => None,
+        }
+    }
+
+    /// Stands for a directory that is missing although its marker exists. It admits only tokens.
+    pub fn lost() -> Self {
+        Self { is_enabled: true, ..Self::default() }
     }
 
     /// Checks in etcd's order, and counts the changes that etcd counts.
