@@ -32,6 +32,30 @@ pub struct Tree {
     is_created_by_reads: bool,
 }
 
+/// Frees the parts of an upload that is cancelled or times out. Otherwise each retry would add its own for a minute.
+struct StagedUploadGuard<'a> {
+    tree: &'a Tree,
+    /// `None` once the cluster has answered.
+    upload: Option<u128>,
+}
+
+impl StagedUploadGuard<'_> {
+    fn disarm(&mut self) {
+        self.upload = None;
+    }
+}
+
+impl Drop for StagedUploadGuard<'_> {
+    fn drop(&mut self) {
+        if let Some(upload) = self.upload
+            && tokio::runtime::Handle::try_current().is_ok()
+        {
+            let tree = self.tree.clone();
+            common::task::spawn(async move { tree.abandon_upload(upload).await });
+        }
+    }
+}
+
 impl Client {
     /// The tree called `name`. Its first write creates it, once the space [`SPACE`] exists.
     ///
@@ -158,6 +182,7 @@ impl Tree {
         let encoded =
             command.encode_for_staging().map_err(|error| Error::rejected(error.code, error.message))?;
         let (upload, mut parts) = (self.client.core.shared.random.new_request_id(), 0);
+        let mut guard = StagedUploadGuard { tree: self, upload: Some(upload) };
         let staging = async {
             for bytes in encoded.chunks(PART_BYTES) {
                 self.execute_whole(&TreeCommand::StagePart { upload, part: parts, bytes }).await?;
@@ -166,13 +191,16 @@ impl Tree {
             self.execute_whole(&TreeCommand::RunStaged { upload, parts }).await
         };
         let outcome = staging.await;
+        if matches!(outcome, Ok(_) | Err(TreeError::Refused(_) | TreeError::Call(Error::Rejected { .. }))) {
+            guard.disarm();
+        }
         match outcome {
             Err(TreeError::Refused(refusal @ TreeRefusal::PartsMissing)) => {
                 Err(Error::unavailable(refusal.to_string()).into())
             }
             Err(TreeError::Call(Error::Rejected { .. })) if parts > 0 => {
-                // The parts may be what fills the node. If this fails too, they expire.
-                drop(self.execute_whole(&TreeCommand::RunStaged { upload, parts: 0 }).await);
+                // The parts may be what fills the node.
+                self.abandon_upload(upload).await;
                 outcome
             }
             // Before format level 5, the limits of one log entry decide.
@@ -181,6 +209,11 @@ impl Tree {
             }
             _ => outcome,
         }
+    }
+
+    /// If this fails too, the parts expire.
+    async fn abandon_upload(&self, upload: u128) {
+        drop(self.execute_whole(&TreeCommand::RunStaged { upload, parts: 0 }).await);
     }
 
     async fn execute_whole(&self, command: &TreeCommand<'_>) -> Result<TreeOutcome, TreeError> {
