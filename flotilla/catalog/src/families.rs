@@ -41,7 +41,12 @@ const FAMILIES: [Family; 9] = [
         None,
         ["registry", "dns", "consul", "balancer", "members"]
     ),
-    family!("etcd", ["trees", "etcd"], None, ["etcd"]),
+    family!(
+        "etcd",
+        ["trees", "etcd"],
+        None,
+        ["etcd", "flotilla-etcd", "flotilla-etcd-auth", "flotilla-etcd-events-auth"]
+    ),
     family!("files", ["files", "s3", "tftp", "web"], Some("flotilla-files"), ["web"]),
     family!(
         "jobs",
