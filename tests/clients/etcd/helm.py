@@ -110,7 +110,8 @@ def check_values(sandbox):
         assert message in sandbox.shell(f"{template} --set {value}", succeeds=False), value
     # `helm upgrade --reuse-values` omits the defaults that the installed chart lacks.
     sandbox.shell(f"{template} --set services.etcd.enabled=true,tls.clientAuthority=null")
-    assert '"ca.crt", path: client-' in sandbox.shell(f"{template} --set tls.clientAuthority.existingSecret=own,tls.clientAuthority.key=null")
+    without_key = "tls.clientAuthority.existingSecret=own,tls.clientAuthority.key=null"
+    assert '"ca.crt", path: client-' in sandbox.shell(f"{template} --set {without_key}")
     options = "backup.existingClaim=,backup.s3Url=s3://backups/orders,backup.tokenSecret=own,bootstrap=false"
     options += ",persistence.storageClass=fast,nodeSelector.disk=ssd,imagePullSecrets[0].name=own"
     options += ",services.balancer.mode=redirect,services.balancer.listeners.https.port=8443"
@@ -121,7 +122,8 @@ def check_values(sandbox):
     rendered = (sandbox.folder / "rendered").read_text()
     assert "listen=0.0.0.0:8080/redirect,https=0.0.0.0:8443,tcp1=0.0.0.0:5432" in rendered
     assert "members =" not in rendered
-    assert "etcd.client_authority=/etc/flotilla/client-authority.pem" in rendered and "path: client-authority.pem" in rendered
+    assert "etcd.client_authority=/etc/flotilla/client-authority.pem" in rendered
+    assert "path: client-authority.pem" in rendered
     assert f'image: "flotilla:{sandbox.shell("flotilla --version").split()[1]}"' in rendered
 
 
