@@ -41,6 +41,9 @@ pub(crate) struct FramedSocket<'a> {
     connection: Connection,
     input: BytesMut,
     output: BytesMut,
+    /// The offsets in `output` at which a further TLS record begins. Each frame begins one, as in ZooKeeper: after a frame kazoo waits
+    /// for its TCP socket, and so misses what OpenSSL has already decrypted.
+    record_starts: Vec<usize>,
     read_bytes: usize,
     /// Covers the input, and the frames taken from it, until the next read.
     pub(crate) memory: Reservation,
@@ -66,6 +69,7 @@ impl<'a> FramedSocket<'a> {
             connection,
             input: BytesMut::new(),
             output: BytesMut::new(),
+            record_starts: Vec::new(),
             read_bytes: READ_BYTES_MIN,
             memory: account.empty(),
             account,
@@ -212,12 +216,19 @@ impl<'a> FramedSocket<'a> {
 
     /// Queues the frame that `encode` appends, and sends the queue if that is long.
     pub(crate) async fn send(&mut self, encode: impl FnOnce(&mut BytesMut)) -> io::Result<()> {
+        self.begin_frame();
         encode(&mut self.output);
-        self.statistics.count_sent();
         if self.output.len() > UNCOUNTED_BYTES_MAX { self.flush().await } else { Ok(()) }
     }
 
-    /// The same for a part of a frame, which the caller counts.
+    pub(crate) fn begin_frame(&mut self) {
+        self.statistics.count_sent();
+        if !self.output.is_empty() && self.connection.is_secure() {
+            self.record_starts.push(self.output.len());
+        }
+    }
+
+    /// Like [`send`](Self::send), for a part of a frame. [`begin_frame`](Self::begin_frame) precedes the first.
     pub(crate) async fn send_part(&mut self, part: &[u8]) -> io::Result<()> {
         for piece in part.chunks(UNCOUNTED_BYTES_MAX) {
             self.output.extend_from_slice(piece);
@@ -229,6 +240,7 @@ impl<'a> FramedSocket<'a> {
     }
 
     pub(crate) async fn flush(&mut self) -> io::Result<()> {
+        let record_starts = std::mem::take(&mut self.record_starts);
         if let Some(gone_at) = self.gone_at {
             self.output.clear();
             if gone_at.elapsed() >= DRAIN_TIMEOUT {
@@ -237,7 +249,11 @@ impl<'a> FramedSocket<'a> {
         }
         if !self.output.is_empty() {
             let writing = async {
-                self.connection.write_all(&self.output).await?;
+                let mut start = 0;
+                for end in record_starts.into_iter().chain([self.output.len()]) {
+                    self.connection.write_all(&self.output[start..end]).await?;
+                    start = end;
+                }
                 self.connection.flush().await
             };
             let written = match self.send_deadline {

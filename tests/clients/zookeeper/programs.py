@@ -145,6 +145,12 @@ def check_tls_and_tokens():
         client.start(harness.TIMEOUT_S)
         client.create("/a", b"x" * 500_000)
         assert len(client.get("/a")[0]) == 500_000
+        # If the events shared a TLS record with the reply, kazoo would read only one of them for each of its pings.
+        transaction = client.transaction()
+        for number in range(200):
+            client.exists(f"/a/{number}", watch=lambda _event: None)
+            transaction.create(f"/a/{number}")
+        assert transaction.commit_async().get(timeout=harness.TIMEOUT_S)[-1] == "/a/199"
         client.stop()
 
 

@@ -141,6 +141,7 @@ impl ClientConnection<'_> {
             return self.send_reply(queued, revision, Err(ErrorCode::MARSHALLING_ERROR)).await;
         };
         self.link.is_within_frame = true;
+        self.link.socket.begin_frame();
         self.link.socket.send_part(&parts[0]).await?;
         let mut sent = 0;
         while let Some(field) = fields.get(sent) {
@@ -170,7 +171,6 @@ impl ClientConnection<'_> {
             self.link.socket.send_part(&parts[sent]).await?;
         }
         self.link.is_within_frame = false;
-        self.link.socket.statistics.count_sent();
         self.answered.push((queued.request.as_ref().map_or(0, Request::opcode), None));
         Ok(())
     }
