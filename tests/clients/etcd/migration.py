@@ -27,7 +27,7 @@ def move_to_etcd(cluster: harness.Cluster, *export_flags: str) -> str:
     urls = {"listen-client": address, "advertise-client": address, "listen-peer": peer}
     member += [f"--{name}-urls=http://{at}" for name, at in urls.items()]
     cluster.start("etcd", *member, "--logger=zap", "--log-level=error", env={"PATH": PATH})
-    cluster.wait_until("etcd is ready", lambda: harness.is_ok(f"http://{address}/health"))
+    harness.wait_for("etcd is ready", lambda: harness.is_ok(f"http://{address}/health"))
     return address
 
 

@@ -135,7 +135,15 @@ func (c *authComparison) logIn(user, password string) {
 func (c *authComparison) send(user string, request message) {
 	etcd, flotilla := c.serversFor(user)
 	if watch, ok := request.(*pb.WatchCreateRequest); ok {
-		c.expectEqual(user, request, etcd.tryWatch(watch), flotilla.tryWatch(watch))
+		want := etcd.tryWatch(watch)
+		// etcd checks only the first key of a watch without an end. flotilla must refuse it if etcd refuses to read that range.
+		read := &pb.RangeRequest{Key: watch.Key, RangeEnd: watch.RangeEnd}
+		if string(watch.RangeEnd) == "\x00" && want["canceled"] == nil {
+			if _, err := pb.NewKVClient(etcd.connection).Range(etcd.ctx, read); err != nil {
+				want["canceled"], want["cancel_reason"], want["watch_id"] = true, err.Error(), "-1"
+			}
+		}
+		c.expectEqual(user, request, want, flotilla.tryWatch(watch))
 		return
 	}
 	asJSON := c.oneIn(4)
