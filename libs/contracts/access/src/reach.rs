@@ -197,7 +197,8 @@ impl ReachProbe<'_> {
 
     /// A service reaches all of its own space, whatever the token's key scopes suggest.
     fn keys_reached_through(&mut self, service: &str) -> Option<String> {
-        if self.limits.covers_key_prefix(service, b"") {
+        let space = if service == "trees" { "flotilla-trees" } else { service };
+        if self.limits.covers_key_prefix(space, b"") {
             return None;
         }
         let serves_keys = KEY_VALUE_SERVICES.contains(&service);
@@ -258,7 +259,7 @@ mod tests {
     fn reach(limits: &str) -> TokenReach {
         let words = Vec::from_iter(limits.split('|').map(|part| Vec::from_iter(part.split_whitespace())));
         let grant = grant(words[0][0].parse().unwrap(), &words[1], &words[2]).unwrap();
-        TokenReach::new(&grant, None, &|space| space == "app")
+        TokenReach::new(&grant, None, &|space| ["app", "flotilla-trees"].contains(&space))
     }
 
     /// The reach lists the keys, services, files and topics that the checks allow, not those that the limits name.
@@ -314,6 +315,7 @@ mod tests {
             ("write | * files/a | s3", "--keys files/a has no effect: --keys * includes it"),
             ("write | topics/shop.> | pubsub", "not a pattern"),
             ("write | redis/app: | redis", "--keys redis/app: does not limit --service redis"),
+            ("read | flotilla-trees/{a} | trees", "does not limit --service trees"),
             ("write | app | consul", "does not limit --service consul"),
             ("write | registry/web | registry", "does not limit --service registry"),
             ("read | access |", "has no effect: the space is protected"),
@@ -331,6 +333,7 @@ mod tests {
             "write | | files",
             "write | files/app files/app-secrets | s3",
             "write | app | web",
+            "write | flotilla-trees | trees",
             "write | * | pubsub",
             "write | topics | pubsub",
             "write | topics/a | kafka",
