@@ -274,11 +274,11 @@ async fn write_backup_contents(
     let key_shard = proto::shard_of(kvserver::SEALED_SIGNING_KEY.as_bytes(), manifest.shards);
     if manifest.lacks_signing_key() && manifest.missing_shards.contains(&key_shard.0) {
         context.observer.warn(
-            "certificates for visitors and S3 keys will not work in a new cluster that is restored from this backup: the signing key is in a missing shard"
+            "ZooKeeper's and Kafka's chosen passwords, certificates for visitors and S3 keys will not work in a new cluster that is restored from this backup: the signing key is in a missing shard"
         );
     } else if manifest.lacks_signing_key() {
         context.observer.warn(
-            "certificates for visitors and S3 keys will not work in a new cluster that is restored from this backup: run `flotilla token recovery-key --to \
+            "ZooKeeper's and Kafka's chosen passwords, certificates for visitors and S3 keys will not work in a new cluster that is restored from this backup: run `flotilla token recovery-key --to \
              FILE` once with an admin's token, and keep that file apart from the backups"
         );
     }

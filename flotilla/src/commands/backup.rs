@@ -45,7 +45,7 @@ are numbered, so a wrong clock does not change which are the latest; `flotilla b
 An s3:// address needs AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL or AWS_REGION; AWS_SESSION_TOKEN and
 AWS_CA_BUNDLE are optional. With such an address or a passphrase, TMPDIR needs room for a copy of all keys.
 
-S3 keys work after a restore into a new cluster only if `flotilla token recovery-key` was run before the backup.
+S3 keys and chosen passwords work after a restore into a new cluster only if `flotilla token recovery-key` was run before the backup.
 
 If the cluster requires tokens, the command needs one with the role backup or admin.
 

@@ -55,7 +55,7 @@ logs, metrics and open uploads keep the time that they had left, however old the
 In any cluster but the backup's own, revisions, ETags, fencing tokens and lease ids continue far above the original's, and
 watches get `compacted`.
 
-S3 keys work in a new cluster only with --recovery-key. With --space flotilla-signing, nothing but their signing key is restored.
+S3 keys and chosen passwords work in a new cluster only with --recovery-key. With --space flotilla-signing, nothing but their signing key is restored.
 
 Exit codes:
   0  done
@@ -94,7 +94,7 @@ pub(crate) struct RestoreArgs {
     /// Leave out the backup's buckets, files, topics, logs and metrics
     #[arg(long, conflicts_with = "space")]
     without_files: bool,
-    /// The file from `flotilla token recovery-key`, with which the backup's S3 keys keep working
+    /// The file from `flotilla token recovery-key`, with which the backup's S3 keys and chosen passwords keep working
     #[arg(long, value_name = "FILE")]
     recovery_key: Option<PathBuf>,
     /// Continue above this revision or fencing token too; needed only if an earlier restore ran with a clock ahead of this one

@@ -55,7 +55,8 @@ async fn s3_keys_are_restored_with_the_recovery_key() {
     let secret = issued.lines().find_map(|line| line.strip_prefix("AWS_SECRET_ACCESS_KEY=")).expect("a key");
     let key = S3Key { id: "fl_app".to_owned(), secret: secret.to_owned() };
     let as_nightly = old.cli_as(&as_old.text("token create nightly --role backup").await);
-    assert!(said(&as_nightly, 0, &format!("backup {plain}")).await.contains("token recovery-key"));
+    let warning = said(&as_nightly, 0, &format!("backup {plain}")).await;
+    assert!(warning.contains("token recovery-key") && warning.contains("ZooKeeper"), "{warning}");
     said(&as_nightly, 1, &format!("token recovery-key --to {wrong}")).await;
     let created = said(&as_old, 0, &format!("token recovery-key --to {recovery}")).await;
     let id = &created.split_once("recovery key ").expect("its id is printed").1[..8];
@@ -69,7 +70,8 @@ async fn s3_keys_are_restored_with_the_recovery_key() {
     said(&as_new, 0, &format!("restore {backup} --recovery-key {recovery}")).await;
     await_s3_answer(&new_s3, &key, "ListAllMyBucketsResult").await;
 
-    assert!(said(&as_late, 0, &format!("restore {backup}")).await.contains("--recovery-key"));
+    let warning = said(&as_late, 0, &format!("restore {backup}")).await;
+    assert!(warning.contains("--recovery-key") && warning.contains("--zookeeper-login-from"), "{warning}");
     await_s3_answer(&late_s3, &key, "has no signing key").await;
     let only_key = format!("--space flotilla-signing --recovery-key {recovery}");
     said(&as_new, 0, &format!("backup {again}")).await;

@@ -7,7 +7,8 @@ use crate::observer::Observer;
 use kvserver::RecoveryKey;
 use serde_json::json;
 
-const ROTATION: &str = "give each S3 client a new key with `flotilla token rotate NAME --s3`";
+const ROTATION: &str = "give each S3 client a new key with `flotilla token rotate NAME --s3`, and choose each login again with that command's \
+                        --zookeeper-login-from, --kafka-login-from or --s3-key-from";
 
 /// Makes the backup's `sealed` key the cluster's. It can be repeated.
 ///
@@ -29,15 +30,15 @@ pub(super) async fn restore_signing_key(
     restored.map(drop).map_err(|why| Error::Failed(format!("cannot restore the signing key: {why}")))
 }
 
-/// Says what the S3 keys of a backup need, if it is restored without a recovery key.
+/// Says what the chosen passwords and S3 keys of a backup need, if it is restored without a recovery key.
 pub(super) fn warn_of_invalid_s3_keys(is_sealed: bool, observer: &dyn Observer) {
     match is_sealed {
         true => observer.warn(&format!(
-            "the backup's S3 keys do not work without its signing key: restore that with `flotilla restore BACKUP --space \
-             flotilla-signing --recovery-key FILE` before you issue any S3 key here, or {ROTATION}"
+            "the backup's chosen passwords and S3 keys do not work without its signing key: restore that with `flotilla restore BACKUP --space \
+             flotilla-signing --recovery-key FILE` before you issue any S3 key or login here, or {ROTATION}"
         )),
         false => observer.warn(&format!(
-            "the backup's S3 keys do not work here, because its cluster had no recovery key: {ROTATION}"
+            "the backup's chosen passwords and S3 keys do not work here, because its cluster had no recovery key: {ROTATION}"
         )),
     }
 }
