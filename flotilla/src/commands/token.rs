@@ -192,7 +192,7 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
             if let Some(logins) = logins.read(&admin).await? {
                 new["logins"] = logins;
             }
-            issue_token(&admin, RouteCall::post("/v1/tokens", new), s3, goal).await
+            issue_token(&admin, RouteCall::post("/v1/tokens", new), &logins, s3, goal).await
         }
         TokenCommand::Edit { name, edit } => {
             let call = RouteCall::post(format!("/v1/tokens/{name}/edit"), edit.to_json()).reporting_missing();
@@ -224,18 +224,18 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
             logins,
             goal,
         } => {
-            let mut logins = logins.read(&admin).await?;
+            let mut body = logins.read(&admin).await?;
             if drop_zookeeper_logins {
-                logins.get_or_insert_default()["drop_zookeeper"] = json!(true);
+                body.get_or_insert_default()["drop_zookeeper"] = json!(true);
             }
-            let logins = logins.as_ref().map(ToString::to_string).unwrap_or_default();
-            let asking = RouteCall::post(format!("/v1/tokens/{name}/rotate"), logins)
+            let body = body.as_ref().map(ToString::to_string).unwrap_or_default();
+            let asking = RouteCall::post(format!("/v1/tokens/{name}/rotate"), body)
                 .with_param("keep", to_millis(keep));
             let asking = match lasts {
                 Some(lasts) => asking.with_param("lasts", to_millis(lasts)),
                 None => asking,
             };
-            issue_token(&admin, asking, s3, goal).await
+            issue_token(&admin, asking, &logins, s3, goal).await
         }
         TokenCommand::RecoveryKey { to } => seal_signing_key(&admin, &to).await,
         TokenCommand::First { name, goal } => {
@@ -313,20 +313,21 @@ pub(crate) fn read_recovery_key(file: &Path) -> Result<RecoveryKey, Failure> {
 async fn issue_token(
     admin: &AdminConnectionArgs,
     asking: RouteCall,
+    logins: &ChosenLoginArgs,
     wants_s3_key: bool,
     goal: TokenOutputArgs,
 ) -> Result<(), Failure> {
     // Earlier builds do not know this parameter.
     let asking = if wants_s3_key { asking.with_param("s3", true) } else { asking };
     let Some(file) = goal.to else {
-        let credentials = request_credentials(admin, asking).await?;
+        let credentials = request_credentials(admin, asking, logins).await?;
         return admin::print_response(admin, &json!(credentials).to_string(), || {
             Ok(format_credentials(&credentials))
         });
     };
     let place =
         AtomicFile::create_replacement(&file, SECRET).map_err(|error| token_write_failure(&file, &error))?;
-    let credentials = request_credentials(admin, asking).await?;
+    let credentials = request_credentials(admin, asking, logins).await?;
     let IssuedTokenJson { token, about } = &credentials.issued;
     if let Err(error) = place.append_and_commit(&format!("{token}\n")) {
         // The cluster reveals it only once.
@@ -345,10 +346,13 @@ async fn issue_token(
 async fn request_credentials(
     admin: &AdminConnectionArgs,
     asking: RouteCall,
+    logins: &ChosenLoginArgs,
 ) -> Result<IssuedCredentialsJson, Failure> {
     let credentials: IssuedCredentialsJson = asking.fetch(admin).await?;
     profile::record_new_secret(&credentials.issued.token);
-    print_warnings(&reach_of(&credentials.issued.about, credentials.reach.as_ref()));
+    let mut reach = reach_of(&credentials.issued.about, credentials.reach.as_ref());
+    reach.warnings.extend(logins.warnings(&reach.services));
+    print_warnings(&reach);
     Ok(credentials)
 }
 

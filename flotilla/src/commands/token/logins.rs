@@ -53,6 +53,24 @@ impl ChosenLoginArgs {
         Ok(logins)
     }
 
+    /// A warning for each protocol with a login that is not among the token's `services`.
+    pub(super) fn warnings(&self, services: &[String]) -> Vec<String> {
+        let has_zookeeper = self.zookeeper_login_from.is_some()
+            || !self.zookeeper_subject.is_empty()
+            || !self.zookeeper_network.is_empty();
+        let mut warnings = Vec::new();
+        for (service, has_login) in [
+            ("s3", self.s3_key_from.is_some()),
+            ("kafka", self.kafka_login_from.is_some()),
+            ("zookeeper", has_zookeeper),
+        ] {
+            if has_login && !services.iter().any(|it| it == service || it == "*") {
+                warnings.push(format!("the login for {service} admits no client until the token reaches that service; see `flotilla token edit`"));
+            }
+        }
+        warnings
+    }
+
     /// The logins as the API takes them; `None` if there are none.
     pub(super) async fn read(&self, admin: &AdminConnectionArgs) -> Result<Option<Value>, Failure> {
         let mut logins = self.read_files()?;
@@ -101,6 +119,16 @@ mod tests {
     use super::*;
     use std::io::Write;
     use std::os::fd::AsRawFd;
+
+    /// Only a login whose service the token lacks gets a warning.
+    #[test]
+    fn a_login_needs_its_service() {
+        let logins =
+            ChosenLoginArgs { zookeeper_subject: vec!["CN=app".to_owned()], ..ChosenLoginArgs::default() };
+        for (service, expected) in [("etcd", 1), ("zookeeper", 0), ("*", 0)] {
+            assert_eq!(logins.warnings(&[service.to_owned()]).len(), expected, "{service}");
+        }
+    }
 
     /// Both logins can come through one pipe.
     #[test]
