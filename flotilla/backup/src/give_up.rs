@@ -121,6 +121,10 @@ async fn replace_groups(
         text.push_str(&preview::describe(&client, &map, *group, lost, &source).await?);
     }
     text.push_str(&rules.describe(pauses.is_supported));
+    let saved_trees = source.backup().map(|backup| &backup.manifest.tree_revisions);
+    for (name, _) in &options.tree_revisions {
+        text.extend(preview::describe_unknown_tree(name, saved_trees));
+    }
     if matches!(tree_revisions, Some([])) && from.is_none() && source.space_id(trees::SPACE).is_some() {
         text.push_str("If etcd's clients have seen revisions above 10^13, name the highest with --tree-above, or revisions may repeat.\n");
     }

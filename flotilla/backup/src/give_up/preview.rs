@@ -7,12 +7,25 @@ use client::Client;
 use kvserver::service::ControllerMapJson;
 use proto::{GroupId, NodeId};
 use service_host::LostShards;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a replica that is left may take to answer.
 const SURVIVOR_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Warns of a name in `--tree-above` that may be misspelt. Only the lost shards could tell for sure.
+pub(super) fn describe_unknown_tree(
+    name: &str,
+    saved_trees: Option<&BTreeMap<String, u64>>,
+) -> Option<String> {
+    let is_known = ["etcd", "etcd-events", "zookeeper"].contains(&name)
+        || saved_trees.is_some_and(|saved| saved.contains_key(name));
+    (!is_known).then(|| {
+        format!("--tree-above names the UNKNOWN tree {name}: check its spelling, or revisions may repeat.\n")
+    })
+}
 
 /// Spares the operator the question about a group that works. The cluster makes the check that counts.
 pub(super) async fn check_not_served(
@@ -113,6 +126,15 @@ fn compare_survivor(survivor_ms: Option<u64>, backup_ms: Option<u64>) -> String 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A tree is known if an endpoint serves it or the backup lists it.
+    #[test]
+    fn a_misspelt_tree_is_pointed_out() {
+        let saved = BTreeMap::from([("own".to_owned(), 7)]);
+        assert!(describe_unknown_tree("etdc", Some(&saved)).is_some());
+        assert_eq!(describe_unknown_tree("own", Some(&saved)), None);
+        assert_eq!(describe_unknown_tree("etcd", None), None);
+    }
 
     /// A survivor is called newer only if both times show it.
     #[test]
