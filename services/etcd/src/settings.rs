@@ -113,6 +113,8 @@ impl FromStr for RequestSizeLimit {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let bytes = text.parse().ok().filter(|bytes| (1..=Self::BYTES_MAX).contains(bytes));
-        bytes.map(Self).ok_or_else(|| format!("must be from 1 to {}, not {text}", Self::BYTES_MAX))
+        bytes
+            .map(Self)
+            .ok_or_else(|| format!("must be a whole number from 1 to {}, not {text}", Self::BYTES_MAX))
     }
 }
