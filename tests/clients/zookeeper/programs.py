@@ -2,6 +2,7 @@
 
 import os
 import signal
+import struct
 import subprocess
 import sys
 import time
@@ -15,6 +16,8 @@ import monitors
 import spark
 from harness import security
 from kazoo.client import KazooClient
+from kazoo.protocol.connection import AUTH_XID
+from kazoo.protocol.serialization import Auth, Connect, Exists
 from postgres import fail_over
 from servers import PORTS, LoginCluster
 
@@ -145,13 +148,22 @@ def check_tls_and_tokens():
         client.start(harness.TIMEOUT_S)
         client.create("/a", b"x" * 500_000)
         assert len(client.get("/a")[0]) == 500_000
-        # If the events shared a TLS record with the reply, kazoo would read only one of them for each of its pings.
-        transaction = client.transaction()
-        for number in range(200):
-            client.exists(f"/a/{number}", watch=lambda _event: None)
-            transaction.create(f"/a/{number}")
-        assert transaction.commit_async().get(timeout=harness.TIMEOUT_S)[-1] == "/a/199"
         client.stop()
+        assert_one_frame_per_record(cluster.address("zookeeper"))
+
+
+def assert_one_frame_per_record(address: str) -> None:
+    """kazoo notices a TLS record's second frame only after its next ping. Each `recv` returns one record."""
+    host, port = address.split(":")
+    handshake = Connect(0, 0, 30_000, 0, bytes(16), False).serialize()
+    login = struct.pack(">ii", AUTH_XID, Auth.type) + Auth(0, "token", security.token()).serialize()
+    reads = [struct.pack(">ii", xid, Exists.type) + Exists("/", None).serialize() for xid in range(1, 9)]
+    with security.connect(host, int(port), harness.TIMEOUT_S) as connection:
+        for frames in [handshake], [login], reads:
+            connection.sendall(b"".join(struct.pack(">i", len(frame)) + frame for frame in frames))
+            for _ in frames:
+                record = connection.recv(1 << 14)
+                assert len(record) == 4 + int.from_bytes(record[:4], "big"), record
 
 
 def check_tree_cache() -> None:
