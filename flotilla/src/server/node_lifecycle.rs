@@ -38,6 +38,10 @@ const SERVICES_STOP_DEADLINE: Duration = Duration::from_secs(1);
 /// How often a node that starts checks whether it is ready.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// When a restarted node that is still not ready opens ports for probes. An ordinary restart is over by then: until that, a closed
+/// port is the surest way to send clients to other nodes.
+const PROBE_PORTS_DELAY: Duration = Duration::from_secs(5);
+
 /// Advice for a port that the process may not bind.
 const LOW_PORT_ADVICE: &str =
     "a port below 1024 needs CAP_NET_BIND_SERVICE, and under the systemd unit also PrivateUsers=no";
@@ -301,8 +305,13 @@ pub(crate) async fn run_until_stopped(
 /// Starts the services once the replicas serve, and logs when the node becomes ready.
 async fn start_services_when_ready(node: &RunningNode) -> Infallible {
     let id = node.node();
+    let has_known_peers = node.peer_addresses().is_some_and(|peers| !peers.is_empty());
+    let mut probe_ports_at = has_known_peers.then(|| Instant::now() + PROBE_PORTS_DELAY);
     // Not `Node::ready`: a replica that waits to be added must not delay the endpoints.
     while node.replica_readiness().is_err() {
+        if probe_ports_at.take_if(|at| *at <= Instant::now()).is_some() {
+            node.services.open_probe_ports().await;
+        }
         sleep(READY_POLL_INTERVAL).await;
     }
     node.readiness.override_unready_reason(None);

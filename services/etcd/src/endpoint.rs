@@ -109,6 +109,11 @@ impl EtcdEndpoint {
         }
     }
 
+    /// Whether the node is cut off, or has not become ready since its restart.
+    pub(crate) fn sends_clients_away(&self) -> bool {
+        self.host.is_cut_off() || self.host.serves_only_probes()
+    }
+
     pub(crate) fn checks_tokens(&self) -> bool {
         self.host.authenticator().mode() != TokenMode::Off
     }

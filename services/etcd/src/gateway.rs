@@ -91,7 +91,7 @@ async fn serve_call(
     authorizer: RequestAuthorizer,
     request: Request,
 ) -> Result<Response, Status> {
-    if endpoint.host.is_cut_off() && !method.is_diagnostic {
+    if method.is_dismissed(&endpoint.host) {
         return Ok(cut_off::broken_response());
     }
     let mut client = EtcdCallCredentials::default();

@@ -69,7 +69,7 @@ struct GrpcResponse<'a> {
 }
 
 pub(crate) async fn serve(endpoint: Arc<EtcdEndpoint>, mut socket: Connection) -> Result<(), Failure> {
-    if endpoint.host.is_cut_off() && endpoint.dismissed_clients.take(socket.peer().ip()) {
+    if endpoint.sends_clients_away() && endpoint.dismissed_clients.take(socket.peer().ip()) {
         return Ok(());
     }
     socket.outlast();
@@ -83,7 +83,7 @@ pub(crate) async fn serve(endpoint: Arc<EtcdEndpoint>, mut socket: Connection) -
 /// Returns the id of the last stream that it has served, if the client must be [sent away](crate::cut_off).
 async fn serve_calls(shared: &GrpcConnection, socket: &mut Connection) -> Result<Option<u32>, Failure> {
     // The host closes all other connections when the node is cut off.
-    let (began_cut_off, mut last_stream) = (shared.endpoint.host.is_cut_off(), 0);
+    let (began_cut_off, mut last_stream) = (shared.endpoint.sends_clients_away(), 0);
     let handshake = h2::server::Builder::new()
         .max_concurrent_streams(CALLS_MAX)
         // A client that closes cancels all its calls at once.
@@ -146,7 +146,8 @@ impl GrpcConnection {
     }
 
     fn must_dismiss(&self, path: &str) -> bool {
-        self.endpoint.host.is_cut_off() && METHODS.iter().any(|it| it.grpc_path == path && !it.is_diagnostic)
+        self.endpoint.sends_clients_away()
+            && METHODS.iter().any(|it| it.grpc_path == path && it.is_dismissed(&self.endpoint.host))
     }
 
     /// Follows each `poll` of the connection. That flushes the socket, which counts as progress even if a call still waits.

@@ -18,6 +18,8 @@ const STATE_TIMEOUT: Duration = Duration::from_secs(3);
 /// gRPC's health service needs no credentials, so all its callers share one check in this time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+const NO_LEADER_REASON: &str = "RAFT NO LEADER";
+
 const SERVING: i32 = 1;
 const NOT_SERVING: i32 = 2;
 const SERVICE_UNKNOWN: i32 = 3;
@@ -44,7 +46,7 @@ impl TreeGroupView {
     pub(crate) async fn read(endpoint: &EtcdEndpoint) -> Result<Self, Status> {
         let (client, inspector) = (endpoint.host.client(), endpoint.host.inspector());
         // A new view may have to wait for nodes that do not answer.
-        let cluster = if endpoint.host.is_cut_off() {
+        let cluster = if endpoint.sends_clients_away() {
             client.cached_cluster()
         } else {
             Arc::new(client.cluster().await?)
@@ -56,7 +58,7 @@ impl TreeGroupView {
         };
         let (is_serving, full_nodes) = spawn_blocking(inspect).await.map_err(|_| Status::CANCELLED)?;
         let group = cluster.group(id).ok_or(Status::NO_LEADER)?;
-        let leader = group.leader.filter(|_| is_serving && !endpoint.host.is_cut_off()).map(|node| node.0);
+        let leader = group.leader.filter(|_| is_serving && !endpoint.sends_clients_away()).map(|node| node.0);
         Ok(Self { id, term: group.term, leader, replicas: group.replicas.clone(), full_nodes })
     }
 
@@ -93,10 +95,13 @@ impl TreeGroupView {
 impl HealthCriteria {
     /// The error is the reason, in etcd's words.
     pub(crate) async fn check(self, endpoint: &EtcdEndpoint) -> Result<(), String> {
+        if self.needs_quorum && endpoint.sends_clients_away() {
+            return Err(NO_LEADER_REASON.into());
+        }
         let read_error = |status: Status| format!("RANGE ERROR:{}", status.message);
         let group = TreeGroupView::read(endpoint).await.map_err(read_error)?;
         let state = match (self.needs_quorum, group.leader) {
-            (true, None) => return Err("RAFT NO LEADER".into()),
+            (true, None) => return Err(NO_LEADER_REASON.into()),
             (true, Some(_)) => endpoint.serving_state(false).await,
             (false, _) => local_state(endpoint).await,
         };
@@ -150,7 +155,7 @@ async fn serving_status(endpoint: &EtcdEndpoint, service: &str) -> i32 {
         "livez" => return SERVING,
         _ => return SERVICE_UNKNOWN,
     };
-    if endpoint.host.is_cut_off() {
+    if endpoint.sends_clients_away() {
         return NOT_SERVING;
     }
     let mut last = shared.lock().await;

@@ -210,6 +210,14 @@ const REPLACEMENTS: [(&str, &str); 4] = [
 ];
 
 impl Method {
+    /// Whether its caller is sent away. Before the services start, the node may know neither the cluster's id nor its users.
+    pub(crate) fn is_dismissed(&self, host: &service_host::Host) -> bool {
+        if host.serves_only_probes() {
+            return !self.grpc_path.starts_with("/grpc.health.");
+        }
+        host.is_cut_off() && !self.is_diagnostic
+    }
+
     pub(crate) fn name(&self) -> &'static str {
         match self.grpc_path {
             HEALTH_WATCH_PATH => "HealthWatch",

@@ -2,7 +2,7 @@
 
 use super::cluster::EtcdCluster;
 use super::gateway::{all_keys, list, revision};
-use crate::support::{Api, ShapeExt, in_time, one_node};
+use crate::support::{Api, ShapeExt, in_time, one_node, until};
 use serde_json::json;
 
 /// An alarm refuses new data until it is disarmed, also after a restart.
@@ -84,4 +84,20 @@ async fn a_node_that_is_cut_off_sends_its_clients_away() {
     assert!(status["leader"].is_null() && status["errors"] == json!(["etcdserver: no leader"]), "{status}");
     etcd.cut_off(None);
     assert_eq!(etcd.node(alone).watch(2).await.revisions_through(written).await, Vec::from_iter(2..=written));
+}
+
+/// A node that restarts without a quorum is live but not ready, and runs no call until the others return.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_restarts_alone_answers_probes() {
+    let mut etcd = EtcdCluster::start_three(1).await;
+    etcd.cluster.kill_all().await;
+    etcd.cluster.node(1).start();
+    let port = Api::new(&etcd.node(1).address);
+    until("the port opens", async || port.try_send("GET /livez", "").await.is_some()).await;
+    port.get("/livez").await.expect(200);
+    assert_eq!(port.send("GET /health", "").await.expect(503).json()["reason"], "RAFT NO LEADER");
+    assert!(port.get("/metrics").await.text().contains("\netcd_server_has_leader 0"));
+    assert!(port.try_send("POST /v3/kv/put", json!({"key": "YQ=="})).await.is_none());
+    etcd.start_all().await;
+    assert!(etcd.node(1).read_all().await["kvs"].is_null());
 }

@@ -40,6 +40,7 @@ use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::str::FromStr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use tls::Tls;
 use tokio::sync::watch;
@@ -84,6 +85,7 @@ pub(crate) struct SharedNodeState {
     /// Set once all services have declared their parts.
     pages: OnceLock<Vec<ServiceConsolePage>>,
     pub(crate) connect_hints: OnceLock<Vec<(&'static str, ConnectHint)>>,
+    pub(crate) serves_only_probes: AtomicBool,
     /// Values shared between services, by type.
     shared: Mutex<HashMap<TypeId, Arc<dyn Any + Send + Sync>>>,
 }
@@ -460,6 +462,12 @@ impl Host {
         self.cut_off_signal().is_cut_off()
     }
 
+    /// Whether ports are open for probes although the services have not started.
+    #[doc(hidden)]
+    pub fn serves_only_probes(&self) -> bool {
+        self.node.serves_only_probes.load(Ordering::Acquire)
+    }
+
     pub(crate) fn cut_off_signal(&self) -> &CutOffSignal {
         &self.node.environment.cut_off
     }
@@ -539,8 +547,19 @@ impl SharedNodeState {
         context.founder = context.founder.with_time_source(clock.clone());
         let chunks =
             environment.chunk_storage.take().map(|storage| Chunks::new(context.founder.clone(), storage));
-        let (metrics, pages, connect_hints, shared) = Default::default();
-        Arc::new(Self { context, environment, pauses, clock, chunks, metrics, pages, connect_hints, shared })
+        let (metrics, pages, connect_hints, serves_only_probes, shared) = Default::default();
+        Arc::new(Self {
+            context,
+            environment,
+            pauses,
+            clock,
+            chunks,
+            metrics,
+            pages,
+            connect_hints,
+            serves_only_probes,
+            shared,
+        })
     }
 
     pub(crate) fn chunks(&self) -> Option<&Chunks> {

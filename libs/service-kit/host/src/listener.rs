@@ -54,7 +54,7 @@ pub struct Listener {
     pub(crate) wire_protocol: ListenerProtocol,
     proxy_parser: Option<ProxyHeaderParser>,
     dispatch: DatagramDispatch,
-    when_cut_off: CutOffAction,
+    pub(crate) when_cut_off: CutOffAction,
     pub(crate) http_routes: Vec<ListenerRouteDoc>,
 }
 
@@ -196,7 +196,8 @@ impl Listener {
         Self { when_cut_off: CutOffAction::Continue, ..self }
     }
 
-    /// Closes only the connections when the node is [cut off](Host::cut_off). The service must send new clients away itself.
+    /// Closes only the connections when the node is [cut off](Host::cut_off). The service must send new clients away itself,
+    /// also while `Host::serves_only_probes`.
     #[doc(hidden)]
     #[must_use]
     pub fn keep_port_open_when_cut_off(self) -> Self {

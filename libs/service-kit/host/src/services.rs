@@ -5,6 +5,7 @@ use crate::automation_routes::automation_routes;
 use crate::builtin_kinds::builtin_kinds;
 use crate::chunk_routes::chunk_routes;
 use crate::cluster_settings::{DeclaredSettings, keep_report_current, setting_routes};
+use crate::cut_off::CutOffAction;
 use crate::data_kind::DataKind;
 use crate::data_routes::data_routes;
 use crate::environment::HostEnvironment;
@@ -36,6 +37,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -244,7 +246,22 @@ impl Services {
             }
         }
         for service in &mut *self.services.lock().await {
-            service.start_service_parts().await;
+            let listeners = std::mem::take(&mut service.listeners);
+            service.start_listeners(listeners).await;
+            service.start_tasks();
+        }
+        self.node.serves_only_probes.store(false, Ordering::Release);
+    }
+
+    /// Opens the ports that answer probes without the cluster, ahead of [`start`](Self::start).
+    #[doc(hidden)]
+    pub async fn open_probe_ports(&self) {
+        for service in &mut *self.services.lock().await {
+            let early = Vec::from_iter(
+                service.listeners.extract_if(.., |(_, it)| it.when_cut_off == CutOffAction::CloseConnections),
+            );
+            self.node.serves_only_probes.fetch_or(!early.is_empty(), Ordering::Release);
+            service.start_listeners(early).await;
         }
     }
 
@@ -337,8 +354,8 @@ impl MountedService {
         self.listeners.iter().filter(is_required).map(|(part, _)| part.clone())
     }
 
-    async fn start_service_parts(&mut self) {
-        for (part, listener) in std::mem::take(&mut self.listeners) {
+    async fn start_listeners(&mut self, listeners: Vec<(Arc<PartStatusTracker>, Listener)>) {
+        for (part, listener) in listeners {
             let Some(address) = part.status().listen else { continue };
             // The settings decide this, so a retry could not help.
             if listener.is_blocked_by_access(&self.host) {
@@ -367,6 +384,9 @@ impl MountedService {
                 supervise(&part, &host, serve).await;
             });
         }
+    }
+
+    fn start_tasks(&mut self) {
         for (part, task) in std::mem::take(&mut self.tasks) {
             let host = self.host.clone();
             self.running.spawn_boxed(async move { supervise(&part, &host, || task.run(&host, &part)).await });
