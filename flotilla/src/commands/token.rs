@@ -271,6 +271,9 @@ async fn show_token(admin: &AdminConnectionArgs, name: &str) -> Result<(), Failu
     let mut json = json!(token);
     json["reach"] = json!(reach_of(token, list.reach.get(name)));
     json["logins"] = json!(list.logins.get(name).cloned().unwrap_or_default());
+    if let Some(logins) = list.unusable_logins.get(name) {
+        json["unusable_logins"] = json!(logins);
+    }
     admin::print_response(admin, &json.to_string(), || Ok(format_tokens(&list)))
 }
 
@@ -410,6 +413,13 @@ fn format_tokens(list: &TokenListJson) -> String {
         text.extend(
             list.logins.get(name).map(|logins| format!("{name} has the logins {}\n", logins.join(" "))),
         );
+        text.extend(list.unusable_logins.get(name).map(|logins| {
+            format!(
+                "{name} cannot use the logins {}, which were restored without their signing key: restore that with \
+                 --recovery-key, or choose them again with `flotilla token rotate`\n",
+                logins.join(" ")
+            )
+        }));
     }
     text
 }

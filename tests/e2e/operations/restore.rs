@@ -54,6 +54,10 @@ async fn s3_keys_are_restored_with_the_recovery_key() {
     let issued = said(&as_old, 0, "token create app --role write --s3").await;
     let secret = issued.lines().find_map(|line| line.strip_prefix("AWS_SECRET_ACCESS_KEY=")).expect("a key");
     let key = S3Key { id: "fl_app".to_owned(), secret: secret.to_owned() };
+    let login = folder.path("login");
+    std::fs::write(&login, "ZOOKEEPER_USERNAME=shop\nZOOKEEPER_PASSWORD=password\n").expect("a file");
+    let flags = format!("--zookeeper-login-from {login} --zookeeper-subject CN=shop");
+    said(&as_old, 0, &format!("token create shop --role write {flags}")).await;
     let as_nightly = old.cli_as(&as_old.text("token create nightly --role backup").await);
     let warning = said(&as_nightly, 0, &format!("backup {plain}")).await;
     assert!(warning.contains("token recovery-key") && warning.contains("ZooKeeper"), "{warning}");
@@ -73,6 +77,13 @@ async fn s3_keys_are_restored_with_the_recovery_key() {
     let warning = said(&as_late, 0, &format!("restore {backup}")).await;
     assert!(warning.contains("--recovery-key") && warning.contains("--zookeeper-login-from"), "{warning}");
     await_s3_answer(&late_s3, &key, "has no signing key").await;
+    let shown = as_late.text("token show shop").await;
+    assert!(
+        shown
+            .contains("has the logins zookeeper-subject:CN=shop\nshop cannot use the logins zookeeper:shop,"),
+        "{shown}"
+    );
+    assert!(!as_new.text("token show shop").await.contains("cannot use"));
     let only_key = format!("--space flotilla-signing --recovery-key {recovery}");
     said(&as_new, 0, &format!("backup {again}")).await;
     said(&as_late, 0, &format!("restore {again} {only_key}")).await;

@@ -29,6 +29,7 @@ use requests::{ChosenLogins, CreateTokenRequest, EditTokenRequest, parse_rights}
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -187,15 +188,29 @@ async fn list_tokens(context: RequestContext<'_>) -> Result<Response, Problem> {
     };
     let tokens = records.iter().map(|(name, stored)| token_json(name, &stored.record)).collect();
     let now_ms = store.majority_wall_clock_ms();
-    let logins =
-        records.iter().map(|(name, stored)| (name.clone(), login_labels(stored.chosen_logins(now_ms))));
-    let logins = logins.filter(|(_, labels)| !labels.is_empty()).collect_map();
+    // Another node may just have created or restored the key.
+    let has_logins = records.iter().any(|(_, stored)| stored.chosen_logins(now_ms).next().is_some());
+    let knows_key = has_logins && store.load_signing_key(false, deadline).await.is_ok();
+    let (mut logins, mut unusable_logins) = (BTreeMap::new(), BTreeMap::new());
+    for (name, stored) in &records {
+        let is_usable =
+            |login: &&SealedLogin| !(knows_key && context.server.authenticator.is_login_unusable(login));
+        let usable = login_labels(stored.chosen_logins(now_ms).filter(is_usable));
+        let mut unusable = login_labels(stored.chosen_logins(now_ms));
+        unusable.retain(|label| !usable.contains(label));
+        for (by_token, labels) in [(&mut logins, usable), (&mut unusable_logins, unusable)] {
+            if !labels.is_empty() {
+                by_token.insert(name.clone(), labels);
+            }
+        }
+    }
     let reach =
         records.into_iter().map(|(name, stored)| (name, reach_json(context.server, &stored.rights())));
     Ok(json::json_response(&TokenListJson {
         listed: TokensJson { tokens },
         reach: reach.collect_map(),
         logins,
+        unusable_logins,
     }))
 }
 

@@ -107,6 +107,9 @@ pub struct TokenListJson {
     /// The valid chosen logins as `KIND:ID`, such as `kafka:shop`, by the names of the tokens that have some.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub logins: BTreeMap<String, Vec<String>>,
+    /// In the same form, those that were restored without their signing key.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unusable_logins: BTreeMap<String, Vec<String>>,
 }
 
 /// What a token reaches, by the node's own permission checks. In each list, `*` means all.

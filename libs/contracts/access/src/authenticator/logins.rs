@@ -8,7 +8,7 @@ use super::{
     tokens_not_loaded_error,
 };
 use crate::caller::Caller;
-use crate::login::LoginProtocol;
+use crate::login::{LoginProtocol, SealedLogin};
 use crate::s3_key::token_name_of;
 use crate::scram::{ScramHash, scram_salt};
 use crate::token::Token;
@@ -130,6 +130,19 @@ impl Authenticator {
         std::mem::take(&mut *self.read_requests.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
+    /// Whether `login` has a secret that the cluster is known to lack the signing key for.
+    #[doc(hidden)]
+    pub fn is_login_unusable(&self, login: &SealedLogin) -> bool {
+        if matches!(login.protocol, LoginProtocol::ZooKeeperSubject | LoginProtocol::ZooKeeperNetwork) {
+            return false;
+        }
+        match &*self.signing_key.read().unwrap_or_else(PoisonError::into_inner) {
+            SigningKeyState::NotLoaded => false,
+            SigningKeyState::Absent => true,
+            SigningKeyState::Loaded(key) => login.open(key).is_none(),
+        }
+    }
+
     fn find_login_owner(&self, protocol: LoginProtocol, id: &str) -> Result<Option<Caller>, Error> {
         Ok(self.chosen_candidates(protocol, id)?.into_iter().next().map(|(caller, _)| caller))
     }
@@ -222,7 +235,7 @@ impl Authenticator {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Grant, Role, SealedLogin, SigningKey, StoredSecret, StoredToken, TokenRecord};
+    use crate::{Grant, Role, SigningKey, StoredSecret, StoredToken, TokenRecord};
 
     fn expiring_at_10(token: &Token) -> StoredToken {
         let secrets = vec![StoredSecret { sha256: token.digest(), until_ms: Some(10) }];
