@@ -360,9 +360,8 @@ async fn write_contents(
     let mut target = run.target(client, contents.gap_until_now(client).await?);
     target.is_new = is_new && options.spaces.is_empty();
     retry_while_full(options.timeout, || contents.merge(&target)).await?;
-    // Keep what clients have written to a new cluster meanwhile, and a single tree's users: the backup may hold revoked ones.
-    let expect =
-        if is_new || !options.trees.is_empty() { WritePrecondition::Absent } else { WritePrecondition::Any };
+    // Keep what clients have written to a new cluster meanwhile.
+    let expect = if is_new { WritePrecondition::Absent } else { WritePrecondition::Any };
     retry_while_full(options.timeout, || {
         stages::restore_stages((chain, contents), (expect, &target.gap), run)
     })
@@ -487,6 +486,16 @@ async fn put_keys(
             .iter()
             .any(|(name, prefix)| *name == space.name && place.key.starts_with(prefix.as_bytes()));
         let version = if is_numbered { version } else { 1 };
+        // As with tokens, the backup may hold revoked users. A tree without any takes them, or it would be open to all.
+        let is_users = space.name == access::ETCD_USERS_SPACE;
+        if is_users && matches!(expect, WritePrecondition::Any) {
+            contents.observer.warn(&format!(
+                "the cluster keeps its own etcd users: the backup's return only if the space {} lacks the key {}",
+                space.name,
+                place.key.escape_ascii()
+            ));
+        }
+        let expect = if is_users { WritePrecondition::Absent } else { expect };
         puts.start_put(home, place, ((value, stay), version), expect).await?;
         if let Some(place) = puts.flush_if_due().await? {
             note.save_checkpoint(run, Some(place), timeout).await?;

@@ -33,7 +33,7 @@ the backups it builds on.
 
 The cluster may have other nodes, groups and shards than the original. A cluster that holds keys is refused, unless
 --into-existing is given: then the backup's keys replace those of the same name, and other keys stay. Its tokens
-stay unchanged. A new cluster gets the backup's tokens in addition to its own.
+and etcd users stay unchanged. A new cluster gets the backup's tokens in addition to its own.
 
 With --space only that space is restored, with its limits, access, sequences and TTLs; the cluster's other spaces and its tokens
 are not touched. The space must be missing or empty, unless --into-existing is given. --as restores it under another name.

@@ -112,6 +112,21 @@ async fn one_tree_is_restored_alone() {
     assert!((last + 1..100_000_000_000_000).contains(&foreign_node.put("k", "new").await));
 }
 
+/// A restore into an existing cluster neither revives a deleted user nor drops a newer one.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_keeps_the_current_users() {
+    let (etcd, node) = EtcdCluster::start_one().await;
+    let (cli, backup) = (etcd.cluster.cli(), etcd.cluster.path("backup"));
+    node.call("auth/user/add", json!({"name": "old", "options": {"no_password": true}})).await;
+    cli.text(&format!("backup {backup}")).await;
+    node.call("auth/user/delete", json!({"name": "old"})).await;
+    node.call("auth/user/add", json!({"name": "new", "options": {"no_password": true}})).await;
+    cli.run(&format!("restore {backup} --into-existing")).await.expect(0, &["keeps its own etcd users"]);
+    // Unlike a list, a change never goes by the node's copy.
+    node.refusal("auth/user/delete", json!({"name": "old"})).await;
+    node.call("auth/user/delete", json!({"name": "new"})).await;
+}
+
 /// A backup that meets an import waits for its end, and has the tree.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_waits_for_an_import() {
