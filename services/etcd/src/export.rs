@@ -30,7 +30,7 @@ pub(crate) struct EtcdExportArgs {
     /// The snapshot to create or replace
     file: PathBuf,
     /// The tree to export
-    #[arg(long, value_name = "NAME", default_value = MAIN_PORT.tree)]
+    #[arg(long, value_name = "NAME", default_value = MAIN_PORT.tree, value_parser = parse_tree_name)]
     tree: String,
     /// A file whose first line becomes the password of the user root in etcd
     #[arg(long, value_name = "FILE")]
@@ -77,6 +77,13 @@ pub(crate) async fn run(args: EtcdExportArgs, flags: ResourceFlags) -> Result<()
         format!("{} keys and {leases} leases are exported; etcd will serve at revision {revision}", state.keys),
         json!({"keys": state.keys, "leases": leases, "revision": revision, "missed_revisions": missed_revisions, "users_without_password": names}),
     )?)
+}
+
+fn parse_tree_name(name: &str) -> Result<String, &'static str> {
+    if name == trees::floor::ZOOKEEPER_TREE {
+        return Err("this tree holds znodes, which etcd cannot serve; save it with `flotilla backup`");
+    }
+    Ok(name.to_owned())
 }
 
 /// Refuses a snapshot that would lock root out. A stored verifier does not yield the hash that etcd needs.

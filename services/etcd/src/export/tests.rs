@@ -96,3 +96,12 @@ async fn a_password_file_from_windows_is_read() {
         assert!(bcrypt::verify("pä ss", &hash_password_file(file.path()).await.unwrap()).unwrap());
     }
 }
+
+/// Any tree but ZooKeeper's can be exported.
+#[test]
+fn znodes_are_not_exported() {
+    for (tree, is_accepted) in [("etcd-events", true), ("zookeeper", false)] {
+        let command = <super::EtcdExportArgs as clap::Args>::augment_args(clap::Command::new("export"));
+        assert_eq!(command.try_get_matches_from(["export", "file", "--tree", tree]).is_ok(), is_accepted);
+    }
+}
