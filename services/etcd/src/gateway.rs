@@ -7,14 +7,14 @@ use crate::exchange::{Requests, ResponsePiece, ResponseSink, Responses};
 use crate::framing::Encoding;
 use crate::methods::{METHODS, Method, MethodKind, unknown_method};
 use crate::probes::{report_checks, report_health};
-use crate::status::Status;
+use crate::status::{GrpcCode, Status};
 use crate::{cut_off, metrics};
 use access::BudgetHolder;
 use access::etcd::EtcdCallCredentials;
 use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::Uri;
-use axum::http::header::CONTENT_TYPE;
+use axum::http::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use bytes::Bytes;
@@ -78,7 +78,12 @@ async fn report_metrics(
     if !is_open && head.extensions.get::<tls::ClientIdentity>().is_none() {
         let token = access::token_from_headers(|name| head.headers.get(name).map(|value| value.as_bytes()));
         let token = token.filter(|_| endpoint.host.authenticator().mode() != access::TokenMode::Off);
-        scraper = endpoint.host.identify(token.ok_or(Status::USER_EMPTY)?)?;
+        let Some(token) = token else {
+            let why = "flotilla: /metrics needs a client certificate or a bearer token";
+            return Ok(([(WWW_AUTHENTICATE, "Bearer")], Status::fixed(GrpcCode::Unauthenticated, why))
+                .into_response());
+        };
+        scraper = endpoint.host.identify(token)?;
     }
     authorizer.authorize(&scraper)?;
     Ok(([(CONTENT_TYPE, MetricsText::CONTENT_TYPE)], metrics::render_page(&endpoint).await?).into_response())

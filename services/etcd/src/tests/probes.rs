@@ -1,6 +1,7 @@
 //! Probes, and how a node that is cut off treats gRPC's clients.
 
 use embedded_node::grpc::{connect, frame, start_call, unary};
+use embedded_node::{EmbeddedNode, EmbeddedNodeOptions};
 use serde_json::json;
 use test_support::in_time;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -63,4 +64,16 @@ async fn a_cut_off_node_serves_only_probes() {
     node.set_cut_off(false);
     assert_eq!(in_time(statuses.data()).await.unwrap().unwrap(), frame(SERVING));
     assert!(gateway.read_all().await["kvs"].is_null());
+}
+
+/// Where tokens are required, a scraper without one gets 401.
+#[tokio::test(flavor = "multi_thread")]
+async fn metrics_need_credentials() {
+    let options = EmbeddedNodeOptions { requires_tokens: true, ..EmbeddedNodeOptions::default() };
+    let node = EmbeddedNode::start(Box::new(crate::service()), options).await;
+    let mut gateway = node.gateway();
+    gateway.read_all().await;
+    assert_eq!(gateway.http("GET /metrics", "").await.0, 200);
+    gateway.token = None;
+    assert_eq!(gateway.http("GET /metrics", "").await.0, 401);
 }
