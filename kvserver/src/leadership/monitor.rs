@@ -78,6 +78,9 @@ pub(crate) fn write_latency_metrics(leadership: &LeaderTransferHandler, into: &m
 
 fn write_probe_metrics(leadership: &LeaderTransferHandler, into: &mut MetricsText) {
     let (name, peers) = ("flotilla_peer_probe_failures_total", leadership.lock_links().probe_counts());
+    if peers.is_empty() {
+        return;
+    }
     into.family(name, MetricKind::Counter, "Probes that a peer has not answered directly.");
     for (peer, counts) in &peers {
         into.sample(name, &[("peer", &peer.to_string())], counts.failed);
