@@ -34,17 +34,22 @@ def go_client(cluster: harness.Cluster) -> Writer:
     events = cluster.start("timeout", "300", *command, stdout=subprocess.PIPE, text=True).popen.stdout
 
     def write() -> bool:
-        put = subprocess.run(etcdctl_command(nodes, "put", key, value := os.urandom(4).hex()), capture_output=True, check=False)
+        put = subprocess.run(
+            etcdctl_command(nodes, "put", key, value := os.urandom(4).hex()), capture_output=True, check=False
+        )
         return put.returncode == 0 and f"{value}\n" in events
 
     return write
 
 
 def grpcio(cluster: harness.Cluster) -> Writer:
-    target, options = f"ipv4:///{addresses_of(cluster)}", [("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1)]
+    target = f"ipv4:///{addresses_of(cluster)}"
+    options = [("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1)]
     if authority := security.authority():
         credentials = grpc.ssl_channel_credentials(Path(authority).read_bytes())
-        channel = grpc.secure_channel(target, credentials, [*options, ("grpc.ssl_target_name_override", "flotilla.test")])
+        channel = grpc.secure_channel(
+            target, credentials, [*options, ("grpc.ssl_target_name_override", "flotilla.test")]
+        )
     else:
         channel = grpc.insecure_channel(target, options)
     put = cluster.cleanup.enter_context(channel).unary_unary("/etcdserverpb.KV/Put")
