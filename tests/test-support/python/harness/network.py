@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 from urllib.error import HTTPError
 from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
@@ -12,10 +13,27 @@ from .wait import TIMEOUT_S
 # It ignores the proxies that the environment names.
 OPENER = build_opener(ProxyHandler({}))
 
+# The same ports and reservations as in tests/src/ports.rs.
+PORTS = range(20_000, 32_000)
+RESERVATION_HOST = "127.0.0.2"
+
 
 def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        return int(probe.getsockname()[1])
+    """A port that stays free until this process exits, also while its server restarts.
+
+    It is below the ephemeral range, so no outgoing connection takes it. A UDP socket keeps other tests from it.
+    """
+    start = os.getpid() * 97 % len(PORTS)
+    for port in [*PORTS[start:], *PORTS[:start]]:
+        with socket.socket(type=socket.SOCK_DGRAM) as reservation, socket.socket() as probe:
+            try:
+                reservation.bind((RESERVATION_HOST, port))
+                probe.bind(("127.0.0.1", port))
+            except OSError:
+                continue
+            reservation.detach()
+            return port
+    raise OSError(f"no port is free in {PORTS}")
 
 
 def is_listening(port: int) -> bool:
