@@ -23,8 +23,9 @@ def free_port() -> int:
 
     It is below the ephemeral range, so no outgoing connection takes it. A UDP socket keeps other tests from it.
     """
-    start = os.getpid() * 97 % len(PORTS)
-    for port in [*PORTS[start:], *PORTS[:start]]:
+    start = os.getpid() * 97
+    for step in range(len(PORTS)):
+        port = PORTS[(start + step) % len(PORTS)]
         with socket.socket(type=socket.SOCK_DGRAM) as reservation, socket.socket() as probe:
             try:
                 reservation.bind((RESERVATION_HOST, port))
