@@ -64,6 +64,8 @@ mod cut_off;
 mod data_kind;
 mod data_routes;
 mod datagram;
+#[doc(hidden)]
+pub mod dataset;
 mod delegated_write;
 mod descriptors;
 mod environment;

@@ -73,6 +73,12 @@ pub trait Service: Send + Sync + 'static {
         None
     }
 
+    /// The kinds of its data that can be listed in a backup, and restored alone. Services that share an engine declare the same.
+    #[doc(hidden)]
+    fn dataset_kinds(&self) -> Vec<Box<dyn crate::dataset::DatasetKind>> {
+        Vec::new()
+    }
+
     /// Its stored rules that act without a request, apart from [those of its kinds](DataKind::automations).
     fn automations(&self) -> Vec<Automation> {
         Vec::new()

@@ -1,0 +1,239 @@
+//! The parts of a cluster's data as users name them, and how each is listed, compared and put back.
+//!
+//! A *dataset* is a space, a Redis database, a tree, a bucket or a topic. It consists of *items*, such as keys or files. A
+//! [`DatasetKind`] finds them in a [`DataView`], which is a backup or a running cluster:
+//!
+//! ```text
+//!   backup ─── list_items ──┐
+//!                           ├─ compare ─▶ changes ─▶ print, or restore
+//!   cluster ── list_items ──┘
+//! ```
+//!
+//! So listings, comparisons and previews need nothing more from a kind, and an interrupted restore resumes by comparing again.
+//! All of this runs in a command, on one thread.
+
+use crate::restore_plan::RestoreTarget;
+use bytes::Bytes;
+use chunks::Blob;
+use futures_util::future::LocalBoxFuture;
+use futures_util::stream::LocalBoxStream;
+use proto::Error;
+
+/// The result of a step that reads or writes data.
+pub type DataFuture<'a, T> = LocalBoxFuture<'a, Result<T, Error>>;
+
+/// Results that need not fit into memory together.
+pub type DataStream<'a, T> = LocalBoxStream<'a, Result<T, Error>>;
+
+/// One kind of dataset. A service declares its kinds by [`Service::dataset_kinds`](crate::Service::dataset_kinds).
+pub trait DatasetKind {
+    /// Its name, which is also the flag that selects it: `space`, `redis-db`, `tree`, `bucket` or `topic`.
+    fn name(&self) -> &'static str;
+
+    /// Whether `space` holds its datasets, and so must not be restored key by key.
+    fn owns_space(&self, space: &str) -> bool;
+
+    /// Whether the other methods may read this key for `selection`, or for any if that is `None`. A backup's view has no others.
+    fn needs_key(&self, selection: Option<&Selection>, space: &str, key: &[u8]) -> bool;
+
+    /// The names of all its datasets. A view that was made for a selection may lack the others.
+    fn list_datasets<'a>(&'a self, view: &'a dyn DataView) -> DataFuture<'a, Vec<String>>;
+
+    /// The selected items, each once and in any order; none if the dataset is missing.
+    fn list_items<'a>(&'a self, view: &'a dyn DataView, selection: &'a Selection) -> DataStream<'a, Item>;
+
+    /// The contents of a listed item, as its user would print them.
+    fn read_item<'a>(
+        &'a self,
+        view: &'a dyn DataView,
+        dataset: &'a str,
+        item: &'a Item,
+    ) -> DataStream<'a, Bytes>;
+
+    /// Refuses what [`restore`](Self::restore) could not finish, and returns warnings. It writes nothing.
+    fn check_restore<'a>(&'a self, restore: &'a DatasetRestore<'a>) -> DataFuture<'a, Vec<String>>;
+
+    /// Applies the changes, also if there are none, while clients and the nodes' tasks go on. If it is interrupted anywhere, a new
+    /// comparison and another call must finish the work.
+    fn restore<'a>(
+        &'a self,
+        restore: &'a DatasetRestore<'a>,
+        writer: &'a dyn DatasetWriter,
+    ) -> DataFuture<'a, ()>;
+}
+
+/// The keys of a backup or of a running cluster. A missing space reads as empty.
+pub trait DataView {
+    /// The names of all spaces.
+    fn space_names(&self) -> Vec<String>;
+
+    /// When the backup was taken, or the cluster's view was opened.
+    fn time(&self) -> ViewTime;
+
+    /// Reads one key.
+    fn get<'a>(&'a self, space: &str, key: &[u8]) -> DataFuture<'a, Option<ViewRecord>>;
+
+    /// The keys that begin with `prefix`, in order. That of a cluster is no snapshot.
+    fn scan<'a>(&'a self, space: &str, prefix: &[u8]) -> DataStream<'a, ViewRecord>;
+
+    /// One verified chunk of a blob.
+    fn read_chunk(&self, blob: Blob, number: u32) -> DataFuture<'_, Bytes>;
+}
+
+/// One instant on both clocks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ViewTime {
+    /// Unix time.
+    pub unix_ms: u64,
+    /// The time of the cluster that stored the data.
+    pub cluster_ms: u64,
+}
+
+/// A key in a [`DataView`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ViewRecord {
+    /// The key.
+    pub key: Vec<u8>,
+    /// Its value.
+    pub value: Bytes,
+    /// Its version.
+    pub version: u64,
+    /// When the store deletes it. A cluster's view tells that only in the spaces that no service's kind owns.
+    pub expiry: Expiry,
+}
+
+/// When a key or an item expires.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Expiry {
+    /// It stays.
+    #[default]
+    Never,
+    /// At this Unix time, in milliseconds.
+    At(u64),
+    /// With a lease or a session that has this TTL, in milliseconds.
+    Lease(u64),
+}
+
+/// A dataset, or some of its items.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Selection {
+    /// The dataset's name.
+    pub dataset: String,
+    /// Which items.
+    pub items: ItemFilter,
+}
+
+/// Which items of a dataset are selected.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ItemFilter {
+    /// All, and the dataset's [metadata](ItemClass::Metadata).
+    All,
+    /// The contents whose names begin with these bytes.
+    Prefix(Vec<u8>),
+    /// The contents of this name.
+    Exact(Vec<u8>),
+}
+
+impl ItemFilter {
+    /// Whether the [contents](ItemClass::Contents) called `name` are selected.
+    pub fn includes(&self, name: &[u8]) -> bool {
+        match self {
+            Self::All => true,
+            Self::Prefix(prefix) => name.starts_with(prefix),
+            Self::Exact(exact) => name == exact,
+        }
+    }
+
+    /// What all selected names begin with.
+    pub fn prefix(&self) -> &[u8] {
+        match self {
+            Self::All => &[],
+            Self::Prefix(bytes) | Self::Exact(bytes) => bytes,
+        }
+    }
+}
+
+/// What an item is to its dataset. Each class has its own names.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ItemClass {
+    /// Such as a bucket's `settings`, or a consumer group's offsets.
+    Metadata,
+    /// A key, a file with its versions, or a partition.
+    #[default]
+    Contents,
+}
+
+/// The unit that is listed, compared and restored.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Item {
+    /// Its class.
+    pub class: ItemClass,
+    /// What its user calls it.
+    pub name: Vec<u8>,
+    /// Its size.
+    pub bytes: u64,
+    /// A few words for listings, such as `hash of 3 fields`; may be empty.
+    pub summary: String,
+    /// A SHA-256 of what users see of it, without its name, its expiry and whatever else a restore renews, such as ids of blobs.
+    pub digest: [u8; 32],
+    /// When it expires.
+    pub expiry: Expiry,
+    /// The blobs that a restore of it reads.
+    pub blobs: Vec<Blob>,
+}
+
+/// An item that differs. At least one side has it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ItemChange {
+    /// Its name at the destination.
+    pub name: Vec<u8>,
+    /// The item in the backup, under its name there; `None` deletes it.
+    pub wanted: Option<Item>,
+    /// The item that the cluster had when it was compared; `None` creates it.
+    pub current: Option<Item>,
+}
+
+/// The restore of one selection.
+pub struct DatasetRestore<'a> {
+    /// The backup.
+    pub backup: &'a dyn DataView,
+    /// The cluster.
+    pub cluster: &'a dyn DataView,
+    /// A client of the cluster, for reads.
+    pub client: &'a client::Client,
+    /// The cluster's format level.
+    pub level: proto::FormatLevel,
+    /// What is read from the backup. If that lacks the dataset, the changes delete it.
+    pub source: &'a Selection,
+    /// Where it goes: the same, or with another name of the dataset, the prefix or the item.
+    pub destination: &'a Selection,
+    /// Whether what the backup lacks is deleted. If not, the changes have no deletions.
+    pub replaces: bool,
+    /// What differs.
+    pub changes: &'a dyn ChangeList,
+}
+
+/// The changes of a restore, which may be on disk.
+pub trait ChangeList {
+    /// Reads them from the start, ordered by class and name.
+    fn read_changes(&self) -> DataStream<'_, ItemChange>;
+}
+
+/// How a kind writes to the cluster.
+pub trait DatasetWriter {
+    /// The client, the time since the backup, and the fence against a run that has taken over.
+    fn target(&self) -> &RestoreTarget;
+
+    /// Creates a space if it is missing, with the rules that the backup has for the space `source`.
+    fn ensure_space<'a>(&'a self, name: &'a str, source: &'a str) -> DataFuture<'a, ()>;
+
+    /// Stores a blob of the backup under a new id, for the key `owner`. Unless a fenced write gives it to a key, the cluster
+    /// releases it when the restore ends.
+    fn copy_blob<'a>(&'a self, blob: Blob, owner: &'a [u8]) -> DataFuture<'a, Blob>;
+
+    /// Counts a change as applied, for the progress bar.
+    fn count_applied(&self, change: &ItemChange);
+
+    /// The restore continues, but the operator should know this.
+    fn warn(&self, message: &str);
+}
