@@ -74,6 +74,7 @@ mod records;
 mod removal;
 mod repair;
 mod replication;
+mod restore_records;
 mod schedule;
 mod scratch;
 mod scrub;
@@ -94,6 +95,8 @@ pub use offline::read_chunk_offline;
 pub use ownerless::BlobOwners;
 pub use pins::BlobPin;
 pub use records::{LOST_PLACEMENT_KEY, SPACE, encode_blob_record, parse_blob_record, parse_garbage_record};
+#[doc(hidden)]
+pub use restore_records::BlobRecordClient;
 #[doc(hidden)]
 pub use scratch::{ScratchFile, ScratchSpace};
 pub use status::{ChunkCensus, ChunkStatus, ChunkVerification, ReleasedBlobs};
