@@ -85,8 +85,15 @@ const HIDDEN_FROM_SERVICES: &[&str] = &[
 ];
 
 /// Crates that any crate's tests may use, but no production code; only the lab ships the checker.
-const FOR_TESTS: [&str; 6] =
-    ["checker", "embedded-node", "fake-cluster", "test-support", "tests", "unified-features"];
+const FOR_TESTS: [&str; 7] = [
+    "checker",
+    "dataset-testing",
+    "embedded-node",
+    "fake-cluster",
+    "test-support",
+    "tests",
+    "unified-features",
+];
 
 /// Dependencies that only one crate may use, so that they can be replaced there.
 const ONE_DOOR: [(&str, &str); 4] = [

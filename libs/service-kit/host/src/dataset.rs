@@ -182,6 +182,30 @@ pub struct Item {
     pub blobs: Vec<Blob>,
 }
 
+impl Item {
+    /// Two views convert expiries to Unix time by different clocks.
+    const EXPIRY_TOLERANCE_MS: u64 = 5_000;
+
+    /// The name that this item of `source` has at `destination`.
+    pub fn name_at(&self, source: &Selection, destination: &Selection) -> Vec<u8> {
+        match (self.class, self.name.strip_prefix(source.items.prefix())) {
+            (ItemClass::Contents, Some(rest)) => [destination.items.prefix(), rest].concat(),
+            _ => self.name.clone(),
+        }
+    }
+
+    /// Whether `current` has the same contents, and expires at about the same time or `expiry_shift_ms` later.
+    pub fn is_restored_in(&self, current: &Self, expiry_shift_ms: i64) -> bool {
+        let expires_alike = match (self.expiry, current.expiry) {
+            (Expiry::At(wanted_ms), Expiry::At(current_ms)) => [0, expiry_shift_ms].iter().any(|shift_ms| {
+                wanted_ms.saturating_add_signed(*shift_ms).abs_diff(current_ms) <= Self::EXPIRY_TOLERANCE_MS
+            }),
+            (wanted, current) => wanted == current,
+        };
+        expires_alike && self.digest == current.digest
+    }
+}
+
 /// An item that differs. At least one side has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ItemChange {
