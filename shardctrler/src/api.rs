@@ -9,11 +9,13 @@
 //!   Silence{n, disk} ─▶ group 0's leader ─▶ Silent{since}, or NotLeader{leader}; any node with `relay`
 //!   Build            ─▶ that node       ─▶ Build{version, latest level, level}
 //!   Load             ─▶ that node       ─▶ Load{sizes and rates of shards}, or Nothing while it starts
+//!   RestorePoints    ─▶ group 0's leader ─▶ RestorePoints{epoch, state}, or NotLeader{leader}
 //! ```
 
 use crate::attributes::{AttributedMap, ClusterAttributes};
 use crate::cluster_change::ClusterCommand;
 use crate::load::NodeLoadReport;
+use crate::restore_points::RestorePointState;
 use bincode::{Decode, Encode};
 use proto::{
     ClusterMap, ControllerCommand, ControllerError, ControllerLevelAndSpaces, ControllerResult, Epoch,
@@ -74,6 +76,8 @@ pub(crate) enum ControllerRpcRequest {
     Load,
     /// An encoded request for the leader of a rebuilt controller, which no earlier one may answer.
     InLineage(crate::lineage::ControllerLineage, Vec<u8>),
+    /// Returns the current state of restore points, from level 5 on.
+    RestorePoints,
 }
 
 /// Set by the binary, so that a new commit does not rebuild this crate and all above it.
@@ -163,6 +167,8 @@ pub(crate) enum ControllerRpcResponse {
     AttributedMap(Box<AttributedMap>),
     /// The node's statistics.
     Load(NodeLoadReport),
+    /// The state of restore points, and the epoch in which it was read.
+    RestorePoints(Epoch, Box<RestorePointState>),
 }
 
 impl ControllerRpcResponse {

@@ -7,6 +7,7 @@ use crate::automation_pause::AutomationPause;
 use crate::backups::BackupState;
 use crate::balance_plan::BalancerState;
 use crate::founding::FoundingVerdict;
+use crate::restore_points::RestorePointState;
 use bincode::de::Decoder;
 use bincode::de::read::Reader;
 use bincode::enc::Encoder;
@@ -20,6 +21,7 @@ const PAUSES_TAG: u8 = 2;
 const REMOVED_DISKS_TAG: u8 = 3;
 const FOUNDING_TAG: u8 = 4;
 const REPLACED_NODES_TAG: u8 = 5;
+const RESTORE_POINTS_TAG: u8 = 6;
 
 /// The cluster-wide state that [`ClusterMap`] has no field for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -43,6 +45,8 @@ pub struct ClusterAttributes {
     pub founding: Option<FoundingVerdict>,
     /// The nodes whose present disk has retired another, from level 5 on.
     pub replaced_nodes: BTreeSet<NodeId>,
+    /// From level 5 on. Only its schedule is sure to be current: the rest changes within an epoch.
+    pub restore_points: RestorePointState,
 }
 
 impl Encode for ClusterAttributes {
@@ -57,6 +61,7 @@ impl Encode for ClusterAttributes {
             removed_disks,
             founding,
             replaced_nodes,
+            restore_points,
         } = self;
         if !pauses.is_empty() {
             (PAUSES_TAG, pauses).encode(encoder)?;
@@ -70,6 +75,9 @@ impl Encode for ClusterAttributes {
         if !replaced_nodes.is_empty() {
             (REPLACED_NODES_TAG, replaced_nodes).encode(encoder)?;
         }
+        if !restore_points.is_unused() {
+            (RESTORE_POINTS_TAG, restore_points).encode(encoder)?;
+        }
         (balancer, given_up, backups, leaders, rate_limits).encode(encoder)
     }
 }
@@ -81,6 +89,8 @@ impl<Context> Decode<Context> for ClusterAttributes {
         let founding = decode_tagged(decoder, FOUNDING_TAG)?;
         let replaced_nodes: BTreeSet<NodeId> =
             decode_tagged(decoder, REPLACED_NODES_TAG)?.unwrap_or_default();
+        let restore_points: RestorePointState =
+            decode_tagged(decoder, RESTORE_POINTS_TAG)?.unwrap_or_default();
         let (balancer, given_up, backups, leaders, rate_limits) = Decode::decode(decoder)?;
         Ok(Self {
             balancer,
@@ -92,6 +102,7 @@ impl<Context> Decode<Context> for ClusterAttributes {
             removed_disks,
             founding,
             replaced_nodes,
+            restore_points,
         })
     }
 }

@@ -114,12 +114,8 @@ impl BackupSchedule {
     pub const INTERVAL_MS: RangeInclusive<u64> = 1_000..=366 * 86_400_000;
 
     fn validate(&self) -> Result<(), &'static str> {
-        let destination = &self.destination;
-        if !destination.starts_with('/') && !destination.starts_with("s3://") {
-            Err("the destination must be an absolute path or an s3:// address")
-        } else if destination.chars().count() > BackupState::TEXT_CHARS_MAX {
-            Err("the destination is too long")
-        } else if !Self::INTERVAL_MS.contains(&self.interval_ms) {
+        validate_destination(&self.destination)?;
+        if !Self::INTERVAL_MS.contains(&self.interval_ms) {
             Err("the interval must be between a second and 366 days")
         } else if self.keep == 0 {
             Err("a schedule must keep at least one backup")
@@ -215,7 +211,17 @@ impl BackupState {
     }
 }
 
-fn truncated(text: &str) -> String {
+pub(crate) fn validate_destination(destination: &str) -> Result<(), &'static str> {
+    if !destination.starts_with('/') && !destination.starts_with("s3://") {
+        Err("the destination must be an absolute path or an s3:// address")
+    } else if destination.chars().count() > BackupState::TEXT_CHARS_MAX {
+        Err("the destination is too long")
+    } else {
+        Ok(())
+    }
+}
+
+pub(crate) fn truncated(text: &str) -> String {
     text.chars().take(BackupState::TEXT_CHARS_MAX).collect()
 }
 

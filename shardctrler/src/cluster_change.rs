@@ -90,6 +90,8 @@ pub enum ClusterChange {
     },
     /// Records a verdict on the cluster's founding, unless that is confirmed; from level 5 on.
     JudgeFounding(crate::founding::FoundingVerdict),
+    /// Changes the schedule of restore points, or records their progress; from level 5 on.
+    RestorePoints(crate::restore_points::RestorePointChange),
 }
 
 impl ClusterChange {
@@ -98,6 +100,7 @@ impl ClusterChange {
         let needed = match self {
             Self::ChangePauses { .. } => FormatLevel::GUARDED_RESTORES,
             Self::JudgeFounding(_) => FormatLevel::FOUNDING_VERDICTS,
+            Self::RestorePoints(_) => FormatLevel::RESTORE_POINTS,
             _ => FormatLevel::CLUSTER_SETTINGS,
         };
         if level < needed { Err(ControllerError::LevelTooLow { level, needed }) } else { Ok(()) }

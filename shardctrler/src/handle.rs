@@ -12,6 +12,7 @@ mod leader_rpc;
 mod map_sync;
 mod member_probes;
 mod rebuild;
+mod restore_points;
 #[cfg(test)]
 mod tests;
 
@@ -22,6 +23,7 @@ use crate::disk_conflict::DiskConflict;
 use crate::liveness::NodeFailureDetector;
 use crate::load::NodeLoadReport;
 use crate::machine::ControllerMachine;
+use crate::restore_points::RestorePointState;
 use bytes::Bytes;
 use common::task::SpawnBoxed;
 use proto::{
@@ -106,6 +108,8 @@ pub struct ControllerHandle {
     spaces: watch::Sender<Arc<Spaces>>,
     /// The attributes of `map`, or of a later map.
     attributes: watch::Sender<Arc<ClusterAttributes>>,
+    /// What the leader last said of restore points, and in which epoch.
+    restore_points: Mutex<(Epoch, RestorePointState)>,
     /// The cluster's level as far as this node knows; never decreases.
     level: watch::Sender<FormatLevel>,
     /// Whether `level` is confirmed, rather than the initial value.
@@ -180,6 +184,7 @@ impl ControllerHandle {
             map: watch::Sender::new(None),
             spaces: watch::Sender::default(),
             attributes: watch::Sender::default(),
+            restore_points: Mutex::new((Epoch(0), RestorePointState::default())),
             level: watch::Sender::new(FormatLevel::FIRST),
             is_level_found: watch::Sender::new(false),
             supposed: Mutex::new(FormatLevel::FIRST),

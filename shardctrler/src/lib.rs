@@ -113,6 +113,7 @@ mod machine;
 mod membership;
 pub mod placement;
 mod rebuild;
+mod restore_points;
 mod seed;
 
 pub use api::{CONTROLLER_SERVICE, NodeBuildInfo, SPACE_USAGE_SERVICE, ShardMovePlan};
@@ -137,6 +138,7 @@ pub use membership::{
     MembershipStep, NodeIncarnationStatus, ReportedGroupMembership, has_quorum, next_membership_step,
 };
 pub use rebuild::{ClusterSurvey, NodeSurveyReport, RebuildPlan, ReplicaSurveyReport};
+pub use restore_points::{RecorderReport, RestorePointChange, RestorePointSchedule, RestorePointState};
 pub use seed::{
     SeedQueryError, fetch_attributed_map, fetch_cluster_map, fetch_extended_map, fetch_heartbeat_age,
     fetch_map_and_spaces, groups_without_other_leader, has_other_leader,

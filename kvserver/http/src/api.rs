@@ -37,6 +37,7 @@ mod placement;
 mod prefix_deletion;
 mod rate_limits;
 mod replicas;
+mod restore_points;
 mod revisions;
 mod sequences;
 mod shards;
@@ -82,6 +83,7 @@ pub(crate) fn routes() -> Vec<Route> {
         placement::routes(),
         backup::routes(),
         backup_schedule::routes(),
+        restore_points::routes(),
         identity::routes(),
         revisions::routes(),
         tokens::routes(),

@@ -45,6 +45,7 @@ pub use service::backup_status::write_backup_metrics;
 pub use service::receipts::{
     IdempotentRequest, ReceiptApi, ReceiptCall, RetryKey, named_stamp, reply_not_kept_error,
 };
+pub use service::restore_point_status::write_restore_point_metrics;
 pub use service::topology::topology_for_clients;
 pub use service::watch::wait_for_changes;
 pub use tokens::{

@@ -14,6 +14,7 @@ mod leadership;
 mod metrics;
 mod per_operation;
 pub(crate) mod receipts;
+pub(crate) mod restore_point_status;
 mod shard_list;
 mod spaces;
 mod tokens;
@@ -45,6 +46,7 @@ pub use proto::request::{
 };
 pub use receipts::ReceiptStore;
 pub(crate) use receipts::{IdempotentRequest, ReceiptApi, ReceiptCall, RetryKey, reply_not_kept_error};
+pub use restore_point_status::{RestorePointScheduleJson, RestorePointStatusJson};
 pub use shard_list::{NodeShareJson, ShardListJson, ShardLoadJson};
 pub use spaces::{AccessJson, NewSpaceJson, SpaceChangeJson, SpaceJson, SpacesJson};
 pub use tokens::{
@@ -68,7 +70,7 @@ use proto::{
     ClusterMap, Code, Consistency, ControllerChange, ControllerReply, Epoch, Error, FormatLevel, GroupId,
     Limits, LostValuePage, LostValueQuery, NodeId, ShardMap,
 };
-use shardctrler::{ClusterAttributes, ClusterChange, ExecuteError, ShardMovePlan};
+use shardctrler::{ClusterAttributes, ClusterChange, ExecuteError, RestorePointState, ShardMovePlan};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::watch::Receiver;
@@ -195,6 +197,19 @@ pub trait NodeApi: Send + Sync + 'static {
     /// The cluster's attributes, as far as this node knows.
     fn attributes(&self) -> Arc<ClusterAttributes> {
         Arc::default()
+    }
+
+    /// The state of restore points, as far as this node knows.
+    fn known_restore_points(&self) -> RestorePointState {
+        self.attributes().restore_points.clone()
+    }
+
+    /// The current state of restore points, from the controller's leader.
+    fn fetch_restore_points(
+        &self,
+        _deadline: Instant,
+    ) -> BoxFuture<'_, Result<RestorePointState, ExecuteError>> {
+        Box::pin(std::future::ready(Ok(self.known_restore_points())))
     }
 
     /// Completes when the [attributes](Self::attributes) have changed since this call.

@@ -11,6 +11,7 @@ use crate::controller::tests::ControllerFixture;
 use crate::founding::FoundingVerdict;
 use crate::given_up::GivenUpGroup;
 use crate::leader_preferences::LeaderPreferences;
+use crate::restore_points::{RecorderReport, RestorePointChange, RestorePointSchedule};
 use proto::{Epoch, GroupId, NodeId, RateLimitSubject, Revision, ShardId, ShardSet};
 
 const GROUP: GroupId = GroupId(2);
@@ -23,6 +24,28 @@ fn schedule() -> BackupSchedule {
 
 fn record() -> BackupRecord {
     BackupRecord { taken_ms: 8, location: "l".into() }
+}
+
+/// A schedule and what may follow it, with their bytes.
+fn restore_point_changes() -> [(RestorePointChange, Vec<u8>); 5] {
+    use RestorePointChange::{Claim, Fail, Record, Report, Schedule};
+    let schedule = RestorePointSchedule {
+        destination: "/".into(),
+        interval_ms: 1_024,
+        keep: Some("k".into()),
+        without_files: false,
+    };
+    let report = RecorderReport { points: 1, new_point: Some(record()), failures: 4, error: None };
+    [
+        (Schedule { schedule: Some(schedule), now_ms: 9 }, vec![0, 1, 1, b'/', 251, 0, 4, 1, 1, b'k', 0, 9]),
+        (Claim { term: 1, node: NODE }, vec![1, 1, 3]),
+        (Report { term: 2, report }, vec![2, 2, 1, 1, 8, 1, b'l', 4, 0]),
+        (Fail { term: 2, node: NODE, error: "e".into() }, vec![3, 2, 3, 1, b'e']),
+        (
+            Record { outcome: Ok(record()), interval_ms: Some(5), without_files: true },
+            vec![4, 0, 8, 1, b'l', 1, 5, 1],
+        ),
+    ]
 }
 
 /// Without the version byte.
@@ -176,4 +199,26 @@ fn golden_disks_and_founding() {
     assert_eq!(proto::decode(&golden), Ok(attributes));
     let change = ClusterChange::JudgeFounding(FoundingVerdict::Confirmed);
     assert!(change.check_level(proto::FormatLevel::CLUSTER_SETTINGS).is_err());
+}
+
+/// The bytes of restore points are stable and need level 5. Only the schedule raises the epoch, yet snapshots hold all changes.
+#[test]
+fn golden_restore_points() {
+    let mut rig = ControllerFixture::bootstrapped(3, 1);
+    let next = Epoch(rig.controller.epoch().0 + 1);
+    for (change, bytes) in restore_point_changes() {
+        let change = ClusterChange::RestorePoints(change);
+        assert_eq!(bytes_of(&change), [vec![13], bytes].concat());
+        assert!(change.check_level(proto::FormatLevel::CLUSTER_SETTINGS).is_err());
+        rig.apply_cluster_change(change).unwrap();
+        assert_eq!(rig.controller.epoch(), next);
+        assert_eq!(
+            proto::decode::<Controller>(&proto::encode(&rig.controller)).as_ref(),
+            Ok(&rig.controller)
+        );
+    }
+    let schedule = vec![6, 3, 1, 1, b'/', 251, 0, 4, 1, 1, b'k', 0, 9];
+    let progress = vec![0, 1, 1, 1, 0, 1, 1, 3, 1, b'e', 1, 8, 1, b'l', 0];
+    assert!(bytes_of(rig.controller.attributes()).starts_with(&[schedule, progress].concat()));
+    assert_eq!(bytes_of(&ControllerRpcRequest::RestorePoints), [12]);
 }

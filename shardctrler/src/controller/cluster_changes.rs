@@ -16,6 +16,14 @@ impl Controller {
             *self = Self::from_rebuilt_map(rebuilt, *group_last)?;
             return Ok(ControllerReply::Done { epoch: self.epoch() });
         }
+        // A state that is in use implies a cluster of the right level.
+        if let ClusterChange::RestorePoints(change) = &command.change
+            && command.expect.is_none_or(|expect| expect == self.epoch())
+            && !self.state.attributes.restore_points.needs_new_epoch(change)
+        {
+            self.state.attributes.restore_points.apply_change(change)?;
+            return Ok(ControllerReply::Done { epoch: self.epoch() });
+        }
         let groups = self.change_atomically(command.expect, |state, hints, extension| {
             if state.birth.is_none() {
                 return Err(ControllerError::Unborn);
@@ -54,6 +62,7 @@ impl ClusterState {
             ClusterChange::FinishGiveUp { group } => self.finish_give_up(group),
             ClusterChange::ForgetGroup { group } => self.forget_given_up_group(group),
             ClusterChange::Backup(ref change) => self.attributes.backups.apply_change(change),
+            ClusterChange::RestorePoints(ref change) => self.attributes.restore_points.apply_change(change),
             ClusterChange::SetLeaderZone { ref zone } => self.set_leader_zone(zone.as_deref()),
             ClusterChange::SetRoundTrips { node, ref round_trips_ms } => {
                 self.set_round_trips(node, round_trips_ms)

@@ -51,6 +51,14 @@ impl ControllerHandle {
                     Err(error) => read_error_response(error),
                 }
             }
+            ControllerRpcRequest::RestorePoints => {
+                let read = |machine: &ControllerMachine| {
+                    let controller = machine.controller();
+                    let state = Box::new(controller.attributes().restore_points.clone());
+                    ControllerRpcResponse::RestorePoints(controller.epoch(), state)
+                };
+                group.read(read).await.unwrap_or_else(read_error_response)
+            }
             ControllerRpcRequest::Plan(command) => {
                 plan_moves(&group, |controller| {
                     controller.check_group_ids(&command.change)?;
@@ -384,6 +392,7 @@ fn attempt_timeout(question: &ControllerRpcRequest) -> Option<Duration> {
         | ControllerRpcRequest::PlanCluster(_)
         | ControllerRpcRequest::Silence { .. }
         | ControllerRpcRequest::Load
+        | ControllerRpcRequest::RestorePoints
         | ControllerRpcRequest::Build => Some(ATTEMPT_TIME_MAX),
     }
 }

@@ -129,6 +129,7 @@ async fn every_status_of_every_route() {
     for path in [
         "/v1/cluster",
         "/v1/cluster/backups",
+        "/v1/cluster/restore-points",
         "/v1/cluster/identity",
         "/v1/status",
         "/healthz",

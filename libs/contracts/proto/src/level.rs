@@ -120,6 +120,9 @@ impl FormatLevel {
     /// Tree commands in several parts, tree values in several records, and comparisons with copied values.
     pub const TREE_SCRATCH_RECORDS: Self = Self(5);
 
+    /// The controller's schedule of restore points, and its record of the last one.
+    pub const RESTORE_POINTS: Self = Self(5);
+
     /// The highest that this build reads.
     pub const LATEST: Self = Self::FILE_IDS;
 }

@@ -1,0 +1,239 @@
+//! The schedule of restore points, the node that records them, and the last point.
+//!
+//! This state changes every few seconds, so most changes leave the map's epoch alone. The copy that travels with the map has the
+//! current schedule; for the rest, nodes ask the controller's leader. The state holds no secret and is in no backup.
+
+use crate::backups::{BackupRecord, BackupState, truncated, validate_destination};
+use bincode::{Decode, Encode};
+use proto::{ControllerError, NodeId};
+use std::ops::RangeInclusive;
+
+/// A point is overdue after three intervals and this time, which leaves room for a takeover.
+const OVERDUE_MARGIN_MS: u64 = 300_000;
+
+/// What the controller knows of restore points. Times are in milliseconds since 1970.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+#[non_exhaustive]
+pub struct RestorePointState {
+    /// Rises when the schedule or the recorder changes, and so fences a node that has missed that.
+    pub term: u64,
+    /// The schedule.
+    pub schedule: Option<RestorePointSchedule>,
+    /// Since when the cluster has had a schedule.
+    pub scheduled_since_ms: u64,
+    /// The node that records.
+    pub recorder: Option<NodeId>,
+    /// Counts the recorders' reports. Other nodes time its changes on their own clocks.
+    pub heartbeats: u64,
+    /// The claims since a recorder last wrote two points. Each may have copied the whole cluster.
+    pub unproven_claims: u32,
+    /// Whether the nodes have written a point to the schedule's destination.
+    pub has_used_destination: bool,
+    /// The present recorder's failed attempts in a row.
+    pub failures: u32,
+    /// Why no point has followed the last one, with the node unless a command has reported it.
+    pub last_error: Option<(Option<NodeId>, String)>,
+    /// The last point, scheduled or not.
+    pub last_point: Option<BackupRecord>,
+    /// The interval of a command that records without a schedule and means to go on.
+    pub command_interval_ms: Option<u64>,
+}
+
+/// Where and how often the nodes record restore points.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+#[non_exhaustive]
+pub struct RestorePointSchedule {
+    /// An absolute path or an `s3://` address.
+    pub destination: String,
+    /// The time between two points.
+    pub interval_ms: u64,
+    /// The retention rule, which only the recorder interprets; `None` for its default.
+    pub keep: Option<String>,
+    /// Whether the points leave out files, topics, logs and metrics.
+    pub without_files: bool,
+}
+
+/// What a node's recorder has done since it started. Sending it twice does no harm.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+#[non_exhaustive]
+pub struct RecorderReport {
+    /// How many points it has written.
+    pub points: u64,
+    /// The last of them, unless the controller has confirmed it.
+    pub new_point: Option<BackupRecord>,
+    /// Its failed attempts in a row. Waiting for a restore is no failure.
+    pub failures: u32,
+    /// Why it has failed or waits.
+    pub error: Option<String>,
+}
+
+/// A change of the [`RestorePointState`]. The variants' numbers are on disk, so new ones go last.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[non_exhaustive]
+pub enum RestorePointChange {
+    /// Replaces the schedule, and stops the recorder of the earlier one.
+    Schedule {
+        /// With `None`, the cluster expects no more points, not even from a command.
+        schedule: Option<RestorePointSchedule>,
+        /// The time of day.
+        now_ms: u64,
+    },
+    /// Makes a node the recorder, in place of none or of one that fails.
+    Claim {
+        /// The term in which the node decided.
+        term: u64,
+        /// The node.
+        node: NodeId,
+    },
+    /// The recorder's heartbeat.
+    Report {
+        /// The recorder's term.
+        term: u64,
+        /// Its progress.
+        report: RecorderReport,
+    },
+    /// Records that a node cannot record, and ends its term if it is the recorder.
+    Fail {
+        /// The term in which the sender decided.
+        term: u64,
+        /// The node.
+        node: NodeId,
+        /// What went wrong.
+        error: String,
+    },
+    /// Records an attempt of `flotilla restore-point record`.
+    Record {
+        /// The point, or why there is none.
+        outcome: Result<BackupRecord, String>,
+        /// The command's interval, if it means to go on.
+        interval_ms: Option<u64>,
+        /// Such a point does not stand in for scheduled ones with files.
+        without_files: bool,
+    },
+}
+
+impl RestorePointSchedule {
+    /// From a second to a day.
+    pub const INTERVAL_MS: RangeInclusive<u64> = 1_000..=86_400_000;
+
+    fn validate(&self) -> Result<(), &'static str> {
+        validate_destination(&self.destination)?;
+        if !Self::INTERVAL_MS.contains(&self.interval_ms) {
+            Err("the interval must be between a second and a day")
+        } else if self.keep.as_ref().is_some_and(|rule| rule.chars().count() > BackupState::TEXT_CHARS_MAX) {
+            Err("the retention rule is too long")
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl RestorePointState {
+    /// The age of the last point, or else of the schedule. A time in the future counts as old, so that it hides no outage.
+    pub fn age_ms(&self, now_ms: u64) -> Option<u64> {
+        let scheduled = self.schedule.as_ref().map(|_| self.scheduled_since_ms);
+        Some(self.last_point.as_ref().map(|point| point.taken_ms).or(scheduled)?.abs_diff(now_ms))
+    }
+
+    /// The age at which a point is overdue; `None` if the cluster expects none.
+    pub fn age_limit_ms(&self) -> Option<u64> {
+        let interval_ms = self.schedule.as_ref().map(|it| it.interval_ms).or(self.command_interval_ms)?;
+        Some(interval_ms.saturating_mul(3).saturating_add(OVERDUE_MARGIN_MS))
+    }
+
+    /// Whether the cluster has never had a schedule or a point.
+    pub fn is_unused(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Whether `change` must travel with the map. The first one does, because nodes do not ask for an unused state.
+    pub(crate) fn needs_new_epoch(&self, change: &RestorePointChange) -> bool {
+        self.is_unused() || matches!(change, RestorePointChange::Schedule { .. })
+    }
+
+    /// Applies a change.
+    ///
+    /// # Errors
+    /// If it is invalid or outdated; then nothing has changed.
+    pub fn apply_change(&mut self, change: &RestorePointChange) -> Result<(), ControllerError> {
+        use RestorePointChange::{Claim, Fail, Record, Report, Schedule};
+        let invalid = |why: &str| ControllerError::Invalid { why: why.to_owned() };
+        match change {
+            Schedule { schedule, now_ms } => {
+                schedule.iter().try_for_each(RestorePointSchedule::validate).map_err(invalid)?;
+                self.set_schedule(schedule.as_ref(), *now_ms);
+            }
+            Claim { term, .. } | Report { term, .. } | Fail { term, .. }
+                if *term != self.term || self.schedule.is_none() =>
+            {
+                return Err(invalid("the schedule of restore points or its recorder has changed"));
+            }
+            Claim { .. } if self.recorder.is_some() && self.failures == 0 => {
+                return Err(invalid("another node records restore points"));
+            }
+            Claim { node, .. } => {
+                self.begin_term(Some(*node));
+                self.unproven_claims = self.unproven_claims.saturating_add(1);
+            }
+            Report { report, .. } => self.apply_report(report),
+            Fail { node, error, .. } => {
+                self.last_error = Some((Some(*node), truncated(error)));
+                if self.recorder == Some(*node) {
+                    self.begin_term(None);
+                }
+            }
+            Record { outcome, interval_ms, without_files } => {
+                if self.schedule.is_none() {
+                    self.command_interval_ms = *interval_ms;
+                    self.last_error = outcome.as_ref().err().map(|error| (None, truncated(error)));
+                }
+                if !without_files || self.schedule.as_ref().is_none_or(|it| it.without_files) {
+                    outcome.iter().for_each(|point| self.record_point(point));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn set_schedule(&mut self, schedule: Option<&RestorePointSchedule>, now_ms: u64) {
+        let old = self.schedule.as_ref();
+        if schedule == old && (old.is_some() || self.is_unused()) {
+            return;
+        }
+        let is_same_place = schedule.map(|it| &it.destination) == old.map(|it| &it.destination);
+        *self = Self {
+            term: self.term.wrapping_add(1),
+            schedule: schedule.cloned(),
+            scheduled_since_ms: if old.is_some() { self.scheduled_since_ms } else { now_ms },
+            has_used_destination: self.has_used_destination && is_same_place,
+            last_point: self.last_point.take(),
+            ..Self::default()
+        };
+    }
+
+    fn begin_term(&mut self, recorder: Option<NodeId>) {
+        (self.term, self.recorder, self.failures) = (self.term.wrapping_add(1), recorder, 0);
+    }
+
+    fn apply_report(&mut self, report: &RecorderReport) {
+        (self.heartbeats, self.failures) = (self.heartbeats.wrapping_add(1), report.failures);
+        if let Some(point) = &report.new_point {
+            self.record_point(point);
+            (self.has_used_destination, self.last_error) = (true, None);
+        }
+        if let Some(error) = &report.error {
+            self.last_error = Some((self.recorder, truncated(error)));
+        }
+        if report.points > 1 {
+            self.unproven_claims = 0;
+        }
+    }
+
+    /// The last report wins, whatever its date: that replaces a date from a wrong clock.
+    fn record_point(&mut self, point: &BackupRecord) {
+        self.last_point = Some(BackupRecord::new(point.taken_ms, &point.location));
+    }
+}
+
+#[cfg(test)]
+mod tests;
