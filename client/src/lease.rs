@@ -12,6 +12,7 @@ use crate::sync::lock_ignoring_poison;
 use crate::{Client, Error};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use operations::{KeyLifetime, KeyRead};
 use proto::request::{LeaseRequest, LeaseTtlStatus, Operation, Reply, Request};
 use proto::{DEFAULT_SPACE, FailureOutcome, LeaseId, ShardId, shard_of};
 use std::sync::{Arc, Mutex};
@@ -71,6 +72,21 @@ impl Client {
         lease.keep_alive().await?;
         lease.client.options.trace = None;
         Ok(lease)
+    }
+
+    /// Reads when a key expires; `None` if it does not exist. It needs level 5.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get).
+    #[doc(hidden)]
+    pub async fn key_lifetime(&self, key: &[u8]) -> Result<Option<KeyLifetime>, Error> {
+        let read = AnyBatchOperation::ReadKey { key: copy_to_bytes(key), read: KeyRead::Lifetime };
+        match self.core.call_with_retries(operation::Operation(read), &self.options).await {
+            Ok(AnyOperationReply::Lifetime(lifetime)) => Ok(Some(lifetime)),
+            Ok(other) => panic_on_unexpected_reply(&other),
+            Err(Error::NotFound) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// Reads a lease's remaining time through the node at `address`; `None` if the lease no longer exists or never did.

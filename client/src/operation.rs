@@ -1,7 +1,7 @@
 //! The operations of [`Client::batch`](crate::Client::batch) and the replies of all calls, as owned values.
 
 use bytes::Bytes;
-use operations::{EncodedTreeCommand, EncodedTreeQuery, KeyRead, KeyWrite, OperationResult};
+use operations::{EncodedTreeCommand, EncodedTreeQuery, KeyLifetime, KeyRead, KeyWrite, OperationResult};
 use proto::request::item::Record;
 use proto::{Code, LeaseCommand, LeaseId, Revision, Version, WritePrecondition};
 use std::sync::Arc;
@@ -219,6 +219,7 @@ pub(crate) enum AnyOperationReply {
         more: bool,
     },
     LeaseRenewed(Duration),
+    Lifetime(KeyLifetime),
     /// For each key of [`AnyBatchOperation::Gets`], the result of its read; `None` if that failed.
     Values(Vec<Option<Option<Value>>>),
     TreeOutcome(Result<TreeOutcome, TreeRefusal>),
@@ -234,6 +235,7 @@ impl AnyOperationReply {
             Self::Item(Reply::Value(_))
             | Self::Page { .. }
             | Self::LeaseRenewed(_)
+            | Self::Lifetime(_)
             | Self::Values(_)
             | Self::TreeOutcome(_)
             | Self::TreePage(_) => None,
@@ -264,6 +266,10 @@ impl AnyOperationReply {
             Wire::ReadKey { read: KeyRead::Get, .. } => {
                 let WireReply::Value { value, version, revision } = reply else { return None };
                 Self::Item(Reply::Value(Some(Value { bytes: copy_to_bytes(value), version, revision })))
+            }
+            Wire::ReadKey { read: KeyRead::Lifetime, .. } => {
+                let WireReply::Lifetime(lifetime) = reply else { return None };
+                Self::Lifetime(lifetime)
             }
             Wire::WriteKey { write: KeyWrite::Put(_) | KeyWrite::Append(_), .. } => {
                 let WireReply::Written { version, revision, length } = reply else { return None };

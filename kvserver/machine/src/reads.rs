@@ -2,13 +2,15 @@
 
 use super::absence::answer_absence_query;
 use super::index::IndexEntry;
+use super::key_expiry::key_expiry;
 use super::receipts::answer_receipt_query;
+use super::records::KeyExpiryRule;
 use super::scan::ScanProjection;
 use super::scan::{self, ScanPage, ScanParams};
 use super::shard::Shard;
 use super::state::KvMachine;
 use super::value_id::ValueId;
-use operations::{EncodedTreeQuery, KeyRead, Operation, OperationResult, ReadTarget, Reply};
+use operations::{EncodedTreeQuery, KeyLifetime, KeyRead, Operation, OperationResult, ReadTarget, Reply};
 use proto::{Code, Error, Record, ShardId, ShardSet, ShardState, SpaceId};
 use raftstore_machine::{ColdValue, ValueCaching};
 
@@ -139,7 +141,7 @@ impl KvMachine {
                 let shard = self.readable_shard(id)?;
                 match ReadTarget::decode(space, key) {
                     ReadTarget::StoredKey => match shard.find(space, key) {
-                        Some(found) => Ok(read_key(read, (id, space), found, reads)),
+                        Some(found) => Ok(self.read_key(read, shard, (id, space), found, reads)),
                         None => Err(Error::new(Code::NotFound, "key does not exist")),
                     },
                     ReadTarget::Absence(query) => Ok(answer_absence_query(shard, query)),
@@ -202,6 +204,31 @@ impl KvMachine {
         Some(partial_record(shard, space, self.find_entry(shard, space, key)?))
     }
 
+    /// Answers a read of a key that exists. Only the value's bytes may be on disk: its length and counters are in `found.entry`.
+    #[inline]
+    fn read_key<'a>(
+        &self,
+        read: KeyRead,
+        shard: &Shard,
+        (id, space): (ShardId, SpaceId),
+        found: IndexEntry<'a>,
+        reads: &mut PendingColdReads,
+    ) -> Reply<'a> {
+        match read {
+            KeyRead::Get => {
+                let Record { value, version, revision, .. } = reads.take((id, space), found, 0, true);
+                Reply::Value { value, version, revision }
+            }
+            KeyRead::Lifetime => Reply::Lifetime(match key_expiry(shard, (space, found.key)) {
+                None => KeyLifetime::Unlimited,
+                Some(KeyExpiryRule::Until(until_ms)) => {
+                    KeyLifetime::RemainingMs(until_ms.saturating_sub(self.time_ms))
+                }
+                Some(KeyExpiryRule::Lease(_)) => KeyLifetime::Leased,
+            }),
+        }
+    }
+
     fn read_tree(
         &self,
         (id, space): (ShardId, SpaceId),
@@ -234,22 +261,6 @@ impl KvMachine {
         );
         let (records, more) = reads.take_page(space, page, range.after.is_none());
         Reply::Share { shards: served().map(|(id, _)| *id).collect::<ShardSet>(), records, more }
-    }
-}
-
-/// Answers a read of a key that exists. Only the value's bytes may be on disk: its length and counters are in `found.entry`.
-#[inline]
-fn read_key<'a>(
-    read: KeyRead,
-    place: (ShardId, SpaceId),
-    found: IndexEntry<'a>,
-    reads: &mut PendingColdReads,
-) -> Reply<'a> {
-    match read {
-        KeyRead::Get => {
-            let Record { value, version, revision, .. } = reads.take(place, found, 0, true);
-            Reply::Value { value, version, revision }
-        }
     }
 }
 

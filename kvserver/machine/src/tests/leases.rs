@@ -272,3 +272,24 @@ fn records_move_with_their_time() {
         "a key, the lease, what has prepared"
     );
 }
+
+/// A read tells a key's remaining time, or that it is on a lease.
+#[test]
+fn lifetimes_are_read() {
+    use operations::KeyLifetime::{Leased, RemainingMs, Unlimited};
+    let mut rig = MachineHarness::new();
+    let lease = rig.grant();
+    for (expiry, lifetime) in [
+        (KeyExpiry::WithLease(lease), Leased),
+        (KeyExpiry::For { ttl_ms: 900 }, RemainingMs(800)),
+        (KeyExpiry::Forever, Unlimited),
+    ] {
+        rig.put_until(b"k", expiry).unwrap();
+        rig.time_ms += 100;
+        rig.expire();
+        let read = operations::Operation::ReadKey { key: b"k", read: operations::KeyRead::Lifetime };
+        let reply =
+            rig.machine.begin_read(SpaceId::DEFAULT, &read, Default::default(), 1, &mut Default::default());
+        assert_eq!(reply, Ok(operations::Reply::Lifetime(lifetime)));
+    }
+}

@@ -31,6 +31,7 @@ mod tag {
         Lease,
         Expire,
         Last,
+        Lifetime,
     }
 }
 
@@ -40,6 +41,7 @@ impl Encode for Operation<'_> {
         match self {
             Self::ReadKey { key, read } => match read {
                 KeyRead::Get => (Tag::Get, key).encode(to),
+                KeyRead::Lifetime => (Tag::Lifetime, key).encode(to),
             },
             Self::WriteKey { key, write, expect } => match write {
                 KeyWrite::Put(value) => (Tag::Put, key, value, expect).encode(to),
@@ -72,6 +74,7 @@ impl<'de: 'a, 'a, Context> BorrowDecode<'de, Context> for Operation<'a> {
         // Fields are read in the order in which they are written here.
         Ok(match Tag::borrow_decode(from)? {
             Tag::Get => Self::ReadKey { key: field(from)?, read: KeyRead::Get },
+            Tag::Lifetime => Self::ReadKey { key: field(from)?, read: KeyRead::Lifetime },
             Tag::Put => {
                 Self::WriteKey { key: field(from)?, write: KeyWrite::Put(field(from)?), expect: field(from)? }
             }
@@ -206,6 +209,7 @@ impl<'a> Reply<'a> {
             Self::Transaction { standing, revision } => Some(Released::Transaction { standing, revision }),
             Self::Lease { lease, ttl_ms, left_ms } => Some(Released::Lease { lease, ttl_ms, left_ms }),
             Self::Released { more } => Some(Released::Released { more }),
+            Self::Lifetime(_) => None,
         }
     }
 }
@@ -241,5 +245,14 @@ mod tests {
         check(last, &[1, 9, 1, b'k', 1, 1, b'q', 7, 8]);
         let query = EncodedTreeQuery { root: key, bytes: b"q", bytes_max: 8 };
         check(Operation::TreeQuery(query), &[1, 9, 1, b'k', 1, 1, b'q', 0, 8]);
+        check(Operation::ReadKey { key, read: KeyRead::Lifetime }, &[1, 10, 1, b'k']);
+    }
+
+    /// Each lifetime keeps its bytes.
+    #[test]
+    fn golden_lifetimes() {
+        use crate::operation::KeyLifetime::{Leased, RemainingMs, Unlimited};
+        let encoded = [Unlimited, RemainingMs(9), Leased].map(|it| proto::encode(&Reply::Lifetime(it)));
+        assert_eq!(encoded, [vec![1, 8, 0], vec![1, 8, 1, 9], vec![1, 8, 2]]);
     }
 }

@@ -27,7 +27,7 @@ mod tree;
 pub use backup::{BackupRequest, BackupStep};
 pub use batch::{BatchReply, BatchRequest, Item};
 pub use command::{Command, DecodedWrite, Write, WriteAction};
-pub use operation::{KeyRead, KeyWrite, Operation, OperationResult, Reply, ValueLengthChange};
+pub use operation::{KeyLifetime, KeyRead, KeyWrite, Operation, OperationResult, Reply, ValueLengthChange};
 pub use step::{DecodedStep, EncodedStep, ReceiptChange, StepReceipt, WriteMode, encode_step};
 pub use system_query::{AbsenceQuery, ReadTarget, ReceiptQuery};
 pub use tree::{EncodedTreeCommand, EncodedTreeQuery};

@@ -13,6 +13,19 @@ use proto::{
 pub enum KeyRead {
     /// The value: [`Reply::Value`].
     Get,
+    /// When it expires: [`Reply::Lifetime`].
+    Lifetime,
+}
+
+/// When a key expires. A variant's position is its tag.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, BorrowDecode)]
+pub enum KeyLifetime {
+    /// It does not.
+    Unlimited,
+    /// In this many milliseconds.
+    RemainingMs(u64),
+    /// With a lease.
+    Leased,
 }
 
 impl KeyRead {
@@ -20,6 +33,7 @@ impl KeyRead {
     fn level(self) -> FormatLevel {
         match self {
             Self::Get => FormatLevel::FIRST,
+            Self::Lifetime => FormatLevel::KEY_LIFETIMES,
         }
     }
 }
@@ -426,6 +440,8 @@ pub enum Reply<'a> {
         /// Whether some are left.
         more: bool,
     },
+    /// `Lifetime`: when the key expires.
+    Lifetime(KeyLifetime),
 }
 
 impl Reply<'_> {
@@ -443,7 +459,8 @@ impl Reply<'_> {
             | Self::Deleted { .. }
             | Self::Transaction { .. }
             | Self::Lease { .. }
-            | Self::Released { .. } => 0,
+            | Self::Released { .. }
+            | Self::Lifetime(_) => 0,
         }
     }
 }

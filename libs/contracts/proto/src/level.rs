@@ -123,6 +123,9 @@ impl FormatLevel {
     /// The controller's schedule of restore points, and its record of the last one.
     pub const RESTORE_POINTS: Self = Self(5);
 
+    /// Reads of a key's remaining TTL, which a restore of parts compares with the backup's.
+    pub const KEY_LIFETIMES: Self = Self(5);
+
     /// The highest that this build reads.
     pub const LATEST: Self = Self::FILE_IDS;
 }

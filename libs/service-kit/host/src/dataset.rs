@@ -50,6 +50,11 @@ pub trait DatasetKind {
         item: &'a Item,
     ) -> DataStream<'a, Bytes>;
 
+    /// Whether a restore leaves this difference, as that of a lock with a live holder. It then counts as unchanged.
+    fn is_left_alone(&self, _change: &ItemChange) -> bool {
+        false
+    }
+
     /// Refuses what [`restore`](Self::restore) could not finish, and returns warnings. It writes nothing.
     fn check_restore<'a>(&'a self, restore: &'a DatasetRestore<'a>) -> DataFuture<'a, Vec<String>>;
 
@@ -66,6 +71,11 @@ pub trait DatasetKind {
 pub trait DataView {
     /// The names of all spaces.
     fn space_names(&self) -> Vec<String>;
+
+    /// A space's access mode and limits in words; empty if it has none.
+    fn describe_space_rules(&self, _space: &str) -> String {
+        String::new()
+    }
 
     /// When the backup was taken, or the cluster's view was opened.
     fn time(&self) -> ViewTime;
@@ -110,7 +120,7 @@ pub enum Expiry {
     Never,
     /// At this Unix time, in milliseconds.
     At(u64),
-    /// With a lease or a session that has this TTL, in milliseconds.
+    /// With a lease or a session that has this TTL, in milliseconds; 0 if that is unknown.
     Lease(u64),
 }
 
@@ -260,4 +270,37 @@ pub trait DatasetWriter {
 
     /// The restore continues, but the operator should know this.
     fn warn(&self, message: &str);
+}
+
+/// A service's space that is put back key by key, unless a [`DatasetKind`] owns it.
+#[derive(Clone, Copy, Debug)]
+pub struct PlainSpace {
+    /// Its name.
+    pub name: &'static str,
+    /// The prefixes of the keys that describe the present, such as sessions. A restore neither writes nor deletes them.
+    pub live_prefixes: &'static [&'static str],
+    /// Empty keys whose revisions tell the service of changes. Every transaction of a restore writes them.
+    pub change_markers: &'static [&'static str],
+    /// Finds the locks that are not on leases. A restore leaves them to their holders.
+    pub is_held: Option<KeyValuePredicate>,
+}
+
+/// A test of a key and its value.
+pub type KeyValuePredicate = fn(&[u8], &[u8]) -> bool;
+
+impl PlainSpace {
+    /// A space that is put back, apart from the keys under `live_prefixes`.
+    pub const fn new(name: &'static str, live_prefixes: &'static [&'static str]) -> Self {
+        Self { name, live_prefixes, change_markers: &[], is_held: None }
+    }
+
+    /// A space that describes only the present, and so stays as it is.
+    pub const fn live(name: &'static str) -> Self {
+        Self::new(name, &[""])
+    }
+
+    /// Whether `key` stays as it is.
+    pub fn is_live_key(&self, key: &[u8]) -> bool {
+        self.live_prefixes.iter().chain(self.change_markers).any(|prefix| key.starts_with(prefix.as_bytes()))
+    }
 }

@@ -79,6 +79,12 @@ pub trait Service: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// What `flotilla restore --replace` puts back of its keys; by default the space of its name, without the nodes' keys.
+    #[doc(hidden)]
+    fn plain_space(&self) -> Option<crate::dataset::PlainSpace> {
+        self.has_node_keys().then(|| crate::dataset::PlainSpace::new(self.name(), &[]))
+    }
+
     /// Its stored rules that act without a request, apart from [those of its kinds](DataKind::automations).
     fn automations(&self) -> Vec<Automation> {
         Vec::new()
