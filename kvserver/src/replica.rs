@@ -27,7 +27,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use kvserver_http::ReadAfterWriteBarrier;
 use kvserver_http::stages::{self, RequestStage};
 use kvserver_machine::{KvMachine, PendingColdReads, StoreUsage, TransactionLockKey, encode_authored};
-use operations::{Command, DecodedWrite, Item, Operation, OperationResult, Write, WriteAction};
+use operations::{Command, DecodedWrite, Item, KeyLifetime, Operation, OperationResult, Write, WriteAction};
 use proto::{
     Code, Consistency, Epoch, Error, LeaseCommand, ShardId, ShardSet, ShardState, SpaceId, TransactionId,
     TransactionStep,
@@ -266,7 +266,12 @@ impl Replica {
                 return Err(locked_too_long_error());
             }
             reads.cold.clear();
-            let answer = machine.begin_read(space, operation, terms.projection, shards, &mut reads);
+            let mut answer = machine.begin_read(space, operation, terms.projection, shards, &mut reads);
+            if let Ok(operations::Reply::Lifetime(KeyLifetime::RemainingMs(left_ms))) = &mut answer {
+                // The machine's time is that of its last command, which is seconds old in a quiet group.
+                let lag_ms = self.group.time_ms().saturating_sub(raftstore::Machine::time_ms(machine));
+                *left_ms = left_ms.saturating_sub(lag_ms);
+            }
             let cold_bytes: usize = reads.cold.iter().map(|(_, cold)| cold.length()).sum();
             left = charge_reply_budget(
                 encoded_bytes_max(&answer) + cold_bytes,

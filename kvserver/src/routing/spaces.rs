@@ -198,7 +198,8 @@ impl SpaceDirectory {
     }
 
     /// The rules of a space for the current task. The system space is readable by nodes; no caller can name it. An unfinished restore
-    /// is exempt from limits and access modes, so that it need not lift them for everybody.
+    /// is exempt from limits and access modes, so that it need not lift them for everybody. Before it begins, it may read a closed space
+    /// to compare it with the backup.
     ///
     /// # Errors
     /// [`Code::UnknownSpace`] if it was dropped, [`Code::Unavailable`] if this node does not know it yet.
@@ -215,7 +216,11 @@ impl SpaceDirectory {
             let is_exempt = WriterIdentity::is_restore() && list.named(RESTORE_SPACE).is_some();
             return Ok(SpaceAdmissionRules {
                 limits: if is_exempt { SpaceLimits::default() } else { known.limits },
-                access: if is_exempt { SpaceAccessMode::Full } else { known.access },
+                access: match known.access {
+                    _ if is_exempt => SpaceAccessMode::Full,
+                    SpaceAccessMode::Closed if WriterIdentity::is_restore() => SpaceAccessMode::ReadOnly,
+                    access => access,
+                },
                 is_protected,
                 holds_trees: known.name == trees::SPACE,
                 consumer_state_prefixes: consumer_state_prefixes(&known.name),

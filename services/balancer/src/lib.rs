@@ -54,6 +54,7 @@ use balancer::BalancerState;
 use client_info::ClientInfo;
 use proxy_protocol::parse_proxy_header;
 use service_cli::{CliCommand, CommandHelpGroup};
+use service_host::dataset::PlainSpace;
 use service_host::{
     Automation, ConnectHint, Connection, DataKind, Failure, Host, Listener, ListenerProtocol, Parts,
     ProxyHeaderParseResult, ProxyHeaderParser, RequiredSpace, Right, Service, Settings, Task, with_state,
@@ -129,6 +130,10 @@ impl Service for BalancerService {
 
     fn automations(&self) -> Vec<Automation> {
         vec![UPSTREAM_CHECKS]
+    }
+
+    fn plain_space(&self) -> Option<PlainSpace> {
+        Some(PlainSpace::new(SPACE, &[drain::DRAINED]))
     }
 
     fn parts(&self, host: &Host) -> Parts {

@@ -19,6 +19,7 @@ pub use service_bus_engine::{
 pub use service_host::{close_for_shutdown, close_websocket, is_private_topic};
 
 use service_bus_engine::maintain_links;
+use service_host::dataset::PlainSpace;
 use service_host::{Host, Parts, Service, Task};
 
 #[doc(hidden)]
@@ -40,6 +41,10 @@ impl Service for BusService {
 
     fn description(&self) -> &'static str {
         "Carries live messages between nodes for other services."
+    }
+
+    fn plain_space(&self) -> Option<PlainSpace> {
+        Some(PlainSpace::live(self.name()))
     }
 
     fn parts(&self, _host: &Host) -> Parts {

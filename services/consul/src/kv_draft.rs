@@ -17,7 +17,7 @@ const VALIDATION_READ_BYTES_MAX: usize = 1 << 20;
 const ABSENT_KEY: &str = "{consul}/absent";
 
 /// Creating any key writes this one. The store has no range conditions, so a transaction that lists a tree depends on it.
-const CREATIONS: &str = "{consul}/creations";
+pub(crate) const CREATIONS: &str = "{consul}/creations";
 
 /// The most keys that one transaction may read or write, which keeps it within the store's 1,024 conditions and actions.
 const KEYS_MAX: usize = 500;

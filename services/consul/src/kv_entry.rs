@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 /// The prefix of all Consul keys, which puts them into one shard.
-const KEYS: &str = "{consul}/kv/";
+pub(crate) const KEYS: &str = "{consul}/kv/";
 
 /// Every delete writes this key, so its revision is that of the last delete.
 pub(crate) const REMOVALS: &str = "{consul}/removals";

@@ -32,6 +32,7 @@ mod locks;
 mod permission;
 mod query;
 mod response;
+mod restore;
 mod retry_queues;
 mod rows;
 mod service_definition;
@@ -47,6 +48,7 @@ mod txn;
 use axum::http::Uri;
 use axum::middleware::from_fn_with_state;
 use axum::routing::any;
+use service_host::dataset::PlainSpace;
 use service_host::{
     ConnectHint, Host, Listener, ListenerRoutes, Parts, Right, Service, Settings, Task, with_state,
 };
@@ -88,6 +90,10 @@ impl Service for Consul {
 
     fn connect_hints(&self) -> Vec<ConnectHint> {
         vec![ConnectHint::for_listener("http", "Consul", |at| at.curl("/v1/catalog/services"))]
+    }
+
+    fn plain_space(&self) -> Option<PlainSpace> {
+        Some(restore::plain_space(self.name()))
     }
 
     fn parts(&self, host: &Host) -> Parts {

@@ -12,11 +12,11 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 /// One key per lock that a session holds, under the session's id, with its [`LockReleasePolicy`].
-const HELD: &str = "{consul}/held/";
+pub(crate) const HELD: &str = "{consul}/held/";
 
 /// One key per Consul key in its lock delay. The value is the delay's end in cluster time, in decimal ms. The key's own TTL
 /// only cleans up, as it can be a second late.
-const DELAYS: &str = "{consul}/delays/";
+pub(crate) const DELAYS: &str = "{consul}/delays/";
 
 pub(crate) fn held_lock_key(id: &str, key: &str) -> String {
     format!("{HELD}{id}/{key}")

@@ -34,6 +34,7 @@ use heartbeats::Heartbeat;
 use node::{MembershipServiceState, advertised_address};
 use parking_lot::Mutex;
 use service_cli::{CliCommand, CommandHelpGroup};
+use service_host::dataset::PlainSpace;
 use service_host::{
     ConnectHint, ConsolePage, Datagram, Failure, Host, Listener, NavGroup, Parts, Right, Service, Settings,
     Task, sleep_aligned, with_state,
@@ -87,6 +88,10 @@ impl Service for Membership {
         vec![ConnectHint::for_listener("udp", "Heartbeats", |at| {
             format!(r#"echo '{{"id":"example","seq":1}}' | nc -u -w 1 {} {}"#, at.host, at.port)
         })]
+    }
+
+    fn plain_space(&self) -> Option<PlainSpace> {
+        Some(PlainSpace::live(self.name()))
     }
 
     fn parts(&self, host: &Host) -> Parts {

@@ -34,6 +34,7 @@ mod scrape;
 mod settings;
 
 use service_cli::CliCommand;
+use service_host::dataset::PlainSpace;
 use service_host::{
     Automation, ConnectHint, CustomSetting, DataKind, DataSpace, Host, Parts, Routes, Service, Task,
     with_state,
@@ -84,6 +85,14 @@ impl Service for MetricsService {
 
     fn automations(&self) -> Vec<Automation> {
         vec![alerts::ALERT_RULES, alerts::ALERT_RULE_FILES, alerts::QUEUED_NOTIFICATIONS, scrape::SCRAPES]
+    }
+
+    /// Rules, dashboards and targets go back. What describes samples, alerts and nodes stays, as the samples do.
+    fn plain_space(&self) -> Option<PlainSpace> {
+        Some(PlainSpace::new(
+            SPACE,
+            &["alerts/", "silences/", "scrapers/", "imports/", "pushgateway/", "tasks/"],
+        ))
     }
 
     fn parts(&self, host: &Host) -> Parts {

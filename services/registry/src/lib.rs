@@ -23,6 +23,7 @@ pub use service_registry_engine::{
 
 use history::SharedHealthHistory;
 use service_cli::CliCommand;
+use service_host::dataset::PlainSpace;
 use service_host::{Automation, Host, Parts, Service, Task, with_state};
 use service_registry_engine::{HEALTH_CHECKS, run_checker};
 
@@ -57,6 +58,10 @@ impl Service for RegistryService {
 
     fn automations(&self) -> Vec<Automation> {
         vec![HEALTH_CHECKS]
+    }
+
+    fn plain_space(&self) -> Option<PlainSpace> {
+        Some(PlainSpace::live(self.name()))
     }
 
     fn parts(&self, host: &Host) -> Parts {

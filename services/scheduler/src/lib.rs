@@ -54,6 +54,7 @@ pub use store::{SPACE, ScheduleWithState, SchedulerClient};
 pub use times::ScheduleTrigger;
 
 use service_cli::{CliCommand, CommandHelpGroup};
+use service_host::dataset::PlainSpace;
 use service_host::{Automation, DataKind, Host, Parts, RequiredSpace, Service, Task};
 use std::sync::Arc;
 
@@ -105,6 +106,10 @@ impl Service for SchedulerService {
 
     fn automations(&self) -> Vec<Automation> {
         vec![SCHEDULES]
+    }
+
+    fn plain_space(&self) -> Option<PlainSpace> {
+        Some(PlainSpace::new(SPACE, &[store::NODES]))
     }
 
     fn parts(&self, _host: &Host) -> Parts {

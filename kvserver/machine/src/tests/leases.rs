@@ -281,7 +281,7 @@ fn lifetimes_are_read() {
     let lease = rig.grant();
     for (expiry, lifetime) in [
         (KeyExpiry::WithLease(lease), Leased),
-        (KeyExpiry::For { ttl_ms: 900 }, RemainingMs(800)),
+        (KeyExpiry::For(900), RemainingMs(800)),
         (KeyExpiry::Forever, Unlimited),
     ] {
         rig.put_until(b"k", expiry).unwrap();
