@@ -8,7 +8,7 @@ pub use kvserver_machine::{
 };
 
 #[doc(hidden)]
-pub use kvserver_machine::{tree_revision_floor, tree_revisions};
+pub use kvserver_machine::{ShardSummaryUpdate, shard_summary_updates, tree_revision_floor, tree_revisions};
 
 #[doc(hidden)]
 pub use crate::compat::machine_names::*;

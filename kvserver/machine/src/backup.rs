@@ -6,8 +6,8 @@
 use super::chunk::{self, MachineStateRecord};
 use super::copy::IncrementalCopyState;
 use super::records::{
-    ALIVE, EXPIRY, KeyExpiryRule, LeaseTimer, PREPARED, SEQUENCE, decode_prepared_step, parse_be_u64,
-    parse_space_key,
+    ALIVE, COPIED_USAGE, EXPIRY, KeyExpiryRule, LeaseTimer, PREPARED, SEQUENCE, TREE_STATE,
+    decode_prepared_step, parse_be_u64, parse_space_key,
 };
 use super::shard::Shard;
 use super::shard_copy::{SHARD_COPIES_MAX, ShardCopyEnded, ShardCopyRefused};
@@ -17,6 +17,7 @@ use proto::{
     TransactionStep, Version,
 };
 use raftstore_machine::{LoadError, SnapshotChunk};
+use trees::layout::TreeRoot;
 
 /// When a key expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,12 +76,35 @@ pub enum BackupRecord<'a> {
     },
 }
 
+/// What a chunk says of a shard, besides its [`BackupRecord`]s.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ShardSummaryUpdate {
+    /// Each space with its keys and bytes. Only continuous copies have it.
+    Usage(Vec<(SpaceId, u64, u64)>),
+    /// The tree of this name was deleted.
+    TreeDeleted(String),
+}
+
 impl KvMachine {
     /// Begins a copy of all keys in this group. Does nothing if the copy is already running.
     ///
     /// # Errors
     /// [`ShardCopyRefused::TooMany`].
     pub fn backup_begin(&self, copy: ShardCopyId) -> Result<(), ShardCopyRefused> {
+        self.add_backup_copy(copy, IncrementalCopyState::for_backup())
+    }
+
+    /// As [`backup_begin`](Self::backup_begin), for a caller that keeps the copy open and stores only its changes.
+    #[doc(hidden)]
+    pub fn continuous_backup_begin(&self, copy: ShardCopyId) -> Result<(), ShardCopyRefused> {
+        self.add_backup_copy(copy, IncrementalCopyState::for_continuous_backup())
+    }
+
+    fn add_backup_copy(
+        &self,
+        copy: ShardCopyId,
+        state: IncrementalCopyState,
+    ) -> Result<(), ShardCopyRefused> {
         let mut copies = self.copies.lock_shard_copies();
         if copies.contains_key(&copy) {
             return Ok(());
@@ -89,7 +113,7 @@ impl KvMachine {
         if copies.len() >= SHARD_COPIES_MAX / 2 {
             return Err(ShardCopyRefused::TooMany);
         }
-        copies.insert(copy, IncrementalCopyState::for_backup());
+        copies.insert(copy, state);
         Ok(())
     }
 
@@ -150,6 +174,30 @@ pub fn shard_revisions(piece: &[u8]) -> Result<Vec<(ShardId, Revision)>, LoadErr
         }
     }
     Ok(revisions)
+}
+
+/// The updates in a backup chunk, in order.
+///
+/// # Errors
+/// The reason why this build cannot decode the chunk.
+pub fn shard_summary_updates(piece: &[u8]) -> Result<Vec<(ShardId, ShardSummaryUpdate)>, LoadError> {
+    let mut updates = Vec::new();
+    for record in chunk::decode_records(piece).map_err(LoadError)? {
+        match record.map_err(LoadError)? {
+            (SpaceId::SYSTEM, MachineStateRecord::Key { shard, key: [COPIED_USAGE], value, .. }) => {
+                let usage = proto::decode(value).map_err(|error| LoadError(error.to_string()))?;
+                updates.push((shard, ShardSummaryUpdate::Usage(usage)));
+            }
+            (SpaceId::SYSTEM, MachineStateRecord::KeyAbsent { shard, key: [TREE_STATE, rest @ ..] }) => {
+                let root = parse_space_key(rest).and_then(|(_, root)| TreeRoot::parse(root));
+                updates.extend(
+                    root.map(|root| (shard, ShardSummaryUpdate::TreeDeleted(root.name().to_owned()))),
+                );
+            }
+            _ => {}
+        }
+    }
+    Ok(updates)
 }
 
 fn to_backup_record(

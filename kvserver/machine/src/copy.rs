@@ -19,6 +19,8 @@
 //! destination has a different clock. It ends when its shard is cleared. A backup copy covers all shards, without sessions
 //! and events.
 
+mod continuous;
+
 use super::allocation::{block_bytes, btree_bytes};
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::chunk::{
@@ -160,8 +162,7 @@ impl CopyTracker {
         let mut bytes: usize = exports.values().map(|export| export.bytes).sum();
         drop(exports);
         for copy in self.running.values().chain(self.lock_shard_copies().values()) {
-            let positions = copy.dirty.values().map(BTreeMap::len).sum();
-            bytes += copy.dirty_key_bytes + btree_bytes::<CopyPositionInShard<'_>>(positions);
+            bytes += copy.allocated_bytes();
         }
         bytes
     }
@@ -186,9 +187,17 @@ impl CopyTracker {
         }
         // Exports go first: only a takeover needs them, and they never shrink.
         let exports = std::mem::take(self.exports.get_mut().unwrap_or_else(PoisonError::into_inner));
-        let with_exports = bytes_max.saturating_add(exports.values().map(|export| export.bytes).sum());
-        room.bytes_max = Some(with_exports);
-        if room.taken_bytes > with_exports {
+        let mut with_freed = bytes_max.saturating_add(exports.values().map(|export| export.bytes).sum());
+        if room.taken_bytes > with_freed {
+            // Continuous copies go next: they gather changes for minutes, and must not cost the group its snapshot.
+            let copies = self.shard_copies.get_mut().unwrap_or_else(PoisonError::into_inner);
+            for (_, copy) in copies.extract_if(.., |_, copy| copy.is_continuous) {
+                with_freed = with_freed.saturating_add(copy.allocated_bytes());
+                room.was_exceeded = true;
+            }
+        }
+        room.bytes_max = Some(with_freed);
+        if room.taken_bytes > with_freed {
             // The next copies may take what these had. The room that was left would abort them at once.
             let bytes_max = bytes_max.max(self.allocated_bytes());
             let room =
@@ -372,6 +381,8 @@ pub(super) struct IncrementalCopyState {
     only: Option<ShardId>,
     /// Whether sessions, events and the signing key are left out, as in a backup.
     keys_only: bool,
+    /// Whether it is a backup copy whose loader forgets what it has stored; see [`continuous`].
+    is_continuous: bool,
     reach: FirstPassProgress,
     /// The bytes that the first pass has emitted for its current shard.
     reached_bytes: u64,
@@ -406,6 +417,12 @@ impl IncrementalCopyState {
         Self { keys_only: true, ..Self::default() }
     }
 
+    /// What its dirty positions have allocated.
+    fn allocated_bytes(&self) -> usize {
+        self.dirty_key_bytes
+            + btree_bytes::<CopyPositionInShard<'_>>(self.dirty.values().map(BTreeMap::len).sum())
+    }
+
     /// The one shard that is copied.
     pub(super) fn only_copied_shard(&self) -> Option<ShardId> {
         self.only
@@ -429,12 +446,21 @@ impl IncrementalCopyState {
     ) {
         if self.only.is_some_and(|only| only != shard || *part == CopyPositionInShard::State)
             || (self.keys_only && matches!(part, CopyPositionInShard::Session(_)))
+            || self.ignores_record(part)
             || !self.first_pass_is_past(shard, part)
         {
             return;
         }
         let dirty: Option<&BTreeMap<CopyPositionInShard<'_>, bool>> = self.dirty.get(&shard);
-        match dirty.and_then(|dirty| dirty.get(part)) {
+        let marked = dirty.and_then(|dirty| match part {
+            // Every write marks the tail, which sorts last, and so needs no search among the keys.
+            CopyPositionInShard::Tail => dirty
+                .last_key_value()
+                .filter(|(last, _)| matches!(last, CopyPositionInShard::Tail))
+                .map(|(_, held)| held),
+            _ => dirty.get(part),
+        });
+        match marked {
             // Behind the first pass and clean: the loader has exactly the record from before the change.
             None => {
                 if existed || exists {
@@ -648,6 +674,9 @@ impl IncrementalCopyState {
         }
         let (floor, revision) = (shard.events.window_floor(), shard.events.shard_revision());
         piece.push_record(&MachineStateRecord::Tail { shard: id, floor, revision });
+        if self.is_continuous {
+            Self::emit_usage(id, shard, piece);
+        }
         true
     }
 
@@ -697,6 +726,9 @@ impl IncrementalCopyState {
         let record = match &place.part {
             CopyPositionInShard::State => MachineStateRecord::State { shard: id, state: shard.state },
             CopyPositionInShard::Tail => return self.emit_events_and_tail(id, shard, piece),
+            CopyPositionInShard::Key(space, key) if self.is_continuous => {
+                return self.emit_self_contained_change((id, shard), (*space, &key[..]), piece);
+            }
             CopyPositionInShard::Key(space, key) => {
                 let entry = shard.keys_in_space(*space).and_then(|keys| keys.get(key));
                 let entry = entry.filter(|_| !(self.keys_only && is_kept_from_backups(key)));

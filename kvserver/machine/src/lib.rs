@@ -79,7 +79,9 @@ mod value_id;
 mod write;
 
 pub use author::{WriteAuthor, encode_authored};
-pub use backup::{BackupRecord, KeyExpiry, backup_records, shard_revisions};
+pub use backup::{
+    BackupRecord, KeyExpiry, ShardSummaryUpdate, backup_records, shard_revisions, shard_summary_updates,
+};
 pub use chunk::check_chunk_decodes as check_piece;
 pub use contention::TransactionLockKey;
 pub use copy::CopyStep;

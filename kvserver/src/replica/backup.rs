@@ -31,8 +31,13 @@ impl Replica {
     ) -> Bytes {
         let confirm_timeout = CONFIRM_TIMEOUT + link_allowance;
         match step {
-            BackupStep::Begin(copy) => {
-                let begun = self.group.try_read_stale(|machine| self.copies.begin_copy(machine, copy));
+            BackupStep::KeepAlive { copy, received } => {
+                encode_backup_reply(&self.copies.keep_alive(copy, received))
+            }
+            BackupStep::Begin(copy) | BackupStep::BeginContinuous(copy) => {
+                let is_continuous = step == BackupStep::BeginContinuous(copy);
+                let begun =
+                    self.group.try_read_stale(|machine| self.copies.begin_copy(machine, copy, is_continuous));
                 let loading = || format!("replica of {} is loading a snapshot", self.group.id());
                 encode_backup_reply(&begun.unwrap_or_else(|| ReplicaBackupReply::Refused(loading())))
             }

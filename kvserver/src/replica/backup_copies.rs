@@ -34,17 +34,34 @@ impl BackupCopyRegistry {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn begin_copy(&self, machine: &KvMachine, copy: ShardCopyId) -> ReplicaBackupReply {
+    pub(super) fn begin_copy(
+        &self,
+        machine: &KvMachine,
+        copy: ShardCopyId,
+        is_continuous: bool,
+    ) -> ReplicaBackupReply {
+        let begin = if is_continuous { KvMachine::continuous_backup_begin } else { KvMachine::backup_begin };
         let mut cursors = self.lock_cursors();
         // A repeated request must not revive an aborted copy, which has forgotten its deletions.
         if !cursors.contains_key(&copy)
-            && let Err(refused) = machine.backup_begin(copy)
+            && let Err(refused) = begin(machine, copy)
         {
             return ReplicaBackupReply::Refused(refused.to_string());
         }
         let begun = BackupCopyCursor { next: 0, last: None, last_request_at: Instant::now() };
         cursors.entry(copy).or_insert(begun);
         ReplicaBackupReply::Begun { bytes: machine.usage().bytes }
+    }
+
+    /// Restarts a copy's idle timeout. Frees its last chunk, which pins value files, once the caller has received that.
+    pub(super) fn keep_alive(&self, token: ShardCopyId, received: u64) -> ReplicaBackupReply {
+        let mut copies = self.lock_cursors();
+        let Some(copy) = copies.get_mut(&token) else { return ReplicaBackupReply::Ended };
+        copy.last_request_at = Instant::now();
+        if received == copy.next {
+            copy.last = None;
+        }
+        ReplicaBackupReply::Done
     }
 
     /// Chunk `number`; `None` if the copy has ended.

@@ -70,6 +70,15 @@ pub enum BackupStep {
     },
     /// Ends a hold.
     Release(u64),
+    /// As `Begin`, for restore points: each change comes with all that is needed to store it. Builds below level 5 reject it.
+    BeginContinuous(ShardCopyId),
+    /// Keeps a copy from timing out, and fetches nothing. Builds below level 5 reject it.
+    KeepAlive {
+        /// Which copy.
+        copy: ShardCopyId,
+        /// How many chunks the caller has received, and will not request again.
+        received: u64,
+    },
 }
 
 mod tag {
@@ -81,6 +90,8 @@ mod tag {
         End,
         Hold,
         Release,
+        BeginContinuous,
+        KeepAlive,
     }
 }
 
@@ -96,6 +107,8 @@ impl Encode for BackupStep {
             Self::Drain { id } => (Tag::Hold, id, 0_u32).encode(to),
             Self::Hold { hold, time_ms } => (Tag::Hold, hold, time_ms).encode(to),
             Self::Release(hold) => (Tag::Release, hold).encode(to),
+            Self::BeginContinuous(copy) => (Tag::BeginContinuous, copy).encode(to),
+            Self::KeepAlive { copy, received } => (Tag::KeepAlive, copy, received).encode(to),
         }
     }
 }
@@ -117,6 +130,26 @@ impl<'de, Context> BorrowDecode<'de, Context> for BackupStep {
                 (hold, time_ms) => Self::Hold { hold, time_ms },
             },
             Tag::Release => Self::Release(field(from)?),
+            Tag::BeginContinuous => Self::BeginContinuous(field(from)?),
+            Tag::KeepAlive => Self::KeepAlive { copy: field(from)?, received: field(from)? },
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The bytes of a continuous copy's steps do not change.
+    #[test]
+    fn golden_continuous_steps() {
+        let copy = ShardCopyId(3);
+        for (step, bytes) in [
+            (BackupStep::BeginContinuous(copy), vec![1, 5, 3]),
+            (BackupStep::KeepAlive { copy, received: 4 }, vec![1, 6, 3, 4]),
+        ] {
+            assert_eq!(proto::encode(&step), bytes);
+            assert_eq!(proto::decode::<BackupStep>(&bytes), Ok(step));
+        }
     }
 }
