@@ -30,6 +30,7 @@ pub(crate) mod recover;
 mod released_forms;
 pub(crate) mod replicas;
 pub(crate) mod restore;
+pub(crate) mod restore_point;
 pub(crate) mod setting;
 pub(crate) mod shard;
 pub(crate) mod space;

@@ -15,8 +15,8 @@ use clap::FromArgMatches;
 use commands::bench;
 use commands::{
     app, automation, backup, cert, controller, damage, doctor, group, help, init, inspect, kv, manual,
-    node_command, profile, rate_limit, ready, recover, replicas, restore, setting, shard, space, status,
-    synonyms, token, top, upgrade, verify,
+    node_command, profile, rate_limit, ready, recover, replicas, restore, restore_point, setting, shard,
+    space, status, synonyms, token, top, upgrade, verify,
 };
 use server::supervisor::SystemdNotifier;
 use server::{config, dev, node_lifecycle, reexec, reload};
@@ -84,6 +84,11 @@ fn all_commands() -> Vec<CliCommand> {
             init_client_process(&invocation)?;
             backup::lower_priority();
             block_on(1, backup::run(args))?
+        }),
+        CliCommand::new_standalone("restore-point", Keys, "Record restore points", |args, invocation| {
+            init_client_process(&invocation)?;
+            backup::lower_priority();
+            block_on(1, restore_point::run(args))?
         }),
         CliCommand::new("restore", Keys, "Restore a backup", restore::run),
         CliCommand::new_standalone(

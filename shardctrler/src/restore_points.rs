@@ -61,9 +61,9 @@ pub struct RecorderReport {
     pub points: u64,
     /// The last of them, unless the controller has confirmed it.
     pub new_point: Option<BackupRecord>,
-    /// Its failed attempts in a row. Waiting for a restore is no failure.
+    /// Its failed attempts in a row.
     pub failures: u32,
-    /// Why it has failed or waits.
+    /// Why the last of these failed.
     pub error: Option<String>,
 }
 

@@ -1,7 +1,7 @@
 //! `flotilla backup`: a consistent point-in-time copy of a running cluster.
 
 mod listing;
-mod schedule;
+pub(super) mod schedule;
 pub(crate) mod storage;
 pub(super) mod summary;
 
@@ -119,7 +119,7 @@ struct BackupArgs {
 
 // What a node tells the backup that it starts. A doc comment would replace the command's description.
 #[derive(Debug, clap::Args)]
-struct NodeDiskArgs {
+pub(super) struct NodeDiskArgs {
     /// The node's data directory
     #[arg(long, hide = true, value_name = "DIRECTORY")]
     node_data: Option<PathBuf>,
@@ -172,6 +172,13 @@ enum BackupCommand {
     Schedule(schedule::BackupScheduleArgs),
 }
 
+impl NodeDiskArgs {
+    pub(super) fn to_node_disk(&self) -> NodeDisk {
+        let Self { node_free_bytes_min, expect_folder, .. } = *self;
+        NodeDisk { node_data: self.node_data.clone(), node_free_bytes_min, expect_folder }
+    }
+}
+
 impl BackupArgs {
     fn to_options(&self, folder: BackupPath) -> BackupOptions {
         let Self { dated, keep, rate, without_files, allow_partial, tree_timeout, timeout, .. } = *self;
@@ -182,9 +189,7 @@ impl BackupArgs {
                 BaseBackupChoice::Folder(since)
             }
         });
-        let NodeDiskArgs { node_free_bytes_min, expect_folder, .. } = self.node_disk;
-        let node_disk =
-            NodeDisk { node_data: self.node_disk.node_data.clone(), node_free_bytes_min, expect_folder };
+        let node_disk = self.node_disk.to_node_disk();
         BackupOptions {
             folder,
             since,

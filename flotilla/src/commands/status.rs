@@ -12,7 +12,9 @@ mod value_storage;
 
 use cluster_doctor::{QuorumReader, fetch_chunk_storage, fetch_released_blobs};
 use cluster_health::{NodeHttpFetcher, ReplicaDamageReport, ValueStorageStatus};
-use kvserver::service::{BackupStatusJson, ClusterIdentityJson, LeaderZoneJson, SpacesJson};
+use kvserver::service::{
+    BackupStatusJson, ClusterIdentityJson, LeaderZoneJson, RestorePointStatusJson, SpacesJson,
+};
 use leader_zone::LeaderZoneStatus;
 use request_memory::RequestMemoryStatus;
 use service_cli::arguments::parse_timeout;
@@ -58,8 +60,9 @@ pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
     let metrics = || metrics.iter().map(|(node, page)| (*node, page));
     let quorum = QuorumReader::new(reader, &survey, metrics());
     let first = &quorum.addresses[0];
-    let (backups, identity, leaders, spaces, map, clock_skew_ms, chunk_storage, stored_data) = tokio::join!(
+    let (backups, points, identity, leaders, spaces, map, clock_skew_ms, chunk_storage, stored_data) = tokio::join!(
         reader.get_json::<BackupStatusJson>(first, BackupStatusJson::PATH),
+        reader.get_json::<RestorePointStatusJson>(first, RestorePointStatusJson::PATH),
         reader.get_json::<ClusterIdentityJson>(first, ClusterIdentityJson::PATH),
         reader.get_json::<LeaderZoneJson>(first, LeaderZoneJson::PATH),
         quorum.reader.get_json::<SpacesJson>(first, "/v1/spaces"),
@@ -84,6 +87,7 @@ pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
             .ok()
             .and_then(|it| Some(LeaderZoneStatus::new(it.zone?, map.as_ref()?, &survey.health()))),
         backups: backups.ok(),
+        restore_points: points.ok(),
         spaces: spaces.unwrap_or_default().spaces,
         idle_nodes: map.unwrap_or_default().idle_nodes(),
         clock_skew_ms,

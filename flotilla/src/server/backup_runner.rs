@@ -1,28 +1,27 @@
-//! Takes this node's turns at the cluster's backup schedule.
+//! Takes this node's turns at the cluster's backup schedule and, in `point_schedule`, at recording restore points.
 //!
 //! The controller gives each run to one node. Another takes over when the run fails or the node counts as dead. A node that is cut
 //! off may go on for a while, which is harmless: concurrent backups neither overwrite nor prune each other.
 
+mod point_node;
+mod point_process;
+mod point_schedule;
 mod process;
+mod turns;
 
+pub(crate) use point_process::RecorderMessage;
 pub(crate) use process::{BackupLauncher, DAMAGED_EXIT_CODE};
 
 use common::backoff::Backoff;
 use kvserver::NodeApi;
+use point_node::LocalRecorderNode;
 use process::BackupOutcome;
-use proto::{NodeId, NodeState};
+use proto::NodeId;
 use shardctrler::{BackupChange, BackupRecord, BackupState, ClusterChange};
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
-
-/// How often the node looks at its own copy of the schedule.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-
-const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How long a node leaves a run to the node before it.
-const TURN_DELAY: Duration = Duration::from_secs(2);
+use turns::{CONTROLLER_TIMEOUT, POLL_INTERVAL, TURN_DELAY, is_whole, live_nodes, turn_delay};
 
 /// A run may hang, as on a dead network mount. Its time grows after failures, so that a very large backup still completes.
 const RUN_TIMEOUTS: Backoff = Backoff::new(Duration::from_secs(86_400), Duration::from_secs(16 * 86_400));
@@ -37,8 +36,16 @@ pub(crate) struct BackupRunner<'a> {
 }
 
 impl BackupRunner<'_> {
-    /// Dropping the future ends a backup in progress.
-    pub(crate) async fn follow_schedule(self) -> Infallible {
+    /// Dropping the future ends a backup in progress, and the recorder.
+    pub(crate) async fn follow_schedules(self) -> Infallible {
+        let recorder = LocalRecorderNode { id: self.id, node: self.node, launcher: self.launcher };
+        tokio::select! {
+            never = self.follow_backup_schedule() => never,
+            never = point_schedule::follow_schedule(self.id, &recorder) => never,
+        }
+    }
+
+    async fn follow_backup_schedule(&self) -> Infallible {
         // The version at which this process last asked for a run. The state shows whether it got it, even if the reply was lost.
         let mut claimed_version = None;
         loop {
@@ -76,10 +83,8 @@ impl BackupRunner<'_> {
         let mut due_since = None;
         loop {
             let now_ms = self.node.majority_time_ms();
-            // Until a give-up ends, its shards may serve data that is not repaired yet.
-            let is_whole = self.node.attributes().given_up.values().all(|group| group.is_finished);
-            let is_due = is_whole && state.due_in_ms(now_ms) == Some(0);
-            match is_due.then(|| claim_delay(state, self.id, &self.live_nodes())).flatten() {
+            let is_due = is_whole(self.node) && state.due_in_ms(now_ms) == Some(0);
+            match is_due.then(|| claim_delay(state, self.id, &live_nodes(self.node))).flatten() {
                 None => due_since = None,
                 Some(delay) if due_since.get_or_insert_with(Instant::now).elapsed() < delay => {}
                 Some(_) => {
@@ -92,18 +97,12 @@ impl BackupRunner<'_> {
         }
     }
 
-    fn live_nodes(&self) -> Vec<NodeId> {
-        let nodes = self.node.cluster_map().map(|map| map.nodes).unwrap_or_default();
-        nodes.iter().filter(|node| node.state != NodeState::Dead).map(|node| node.node).collect()
-    }
-
     async fn take_backup(&self, state: &BackupState) -> BackupOutcome {
-        let (Some(schedule), Ok(map)) = (&state.schedule, self.node.cluster_map()) else {
-            return BackupOutcome::failed("the node does not know the cluster's map".into());
+        let Some(schedule) = &state.schedule else {
+            return BackupOutcome::failed("the schedule has been removed".into());
         };
         tracing::info!(node = %self.id, destination = schedule.destination, "scheduled backup starts");
-        let key_reserve_bytes = self.node.status().disk_room.map_or(0, |room| room.needed_bytes);
-        let run = self.launcher.run_backup_process(state, &map, self.id, key_reserve_bytes);
+        let run = self.launcher.run_backup_process(state, schedule, self.id, self.node);
         run_with_timeout(state.failures, run).await
     }
 
@@ -153,8 +152,7 @@ fn claim_delay(state: &BackupState, node: NodeId, live: &[NodeId]) -> Option<Dur
         ),
         None => (state.completed.map_or(0, |run| live.partition_point(|it| *it < run.node)), Duration::ZERO),
     };
-    let turn = (live.binary_search(&node).ok()? + live.len() - first) % live.len();
-    Some(backoff + TURN_DELAY * turn as u32)
+    Some(backoff + turn_delay(node, live, first)?)
 }
 
 #[cfg(test)]

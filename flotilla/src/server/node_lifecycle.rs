@@ -274,7 +274,7 @@ pub(crate) async fn run_until_stopped(
         failure = node.failure() => Some(failure),
         never = start_services_when_ready(&node) => match never {},
         never = unready_report::log_unreadiness_loop(&node, &node.readiness, &node.peer_check, &node.tls) => match never {},
-        never = backups.follow_schedule() => match never {},
+        never = backups.follow_schedules() => match never {},
         // A dropped sender also means stop.
         _ = stop.wait_for(|stop| *stop) => None,
     };

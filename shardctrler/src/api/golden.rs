@@ -205,12 +205,13 @@ fn golden_disks_and_founding() {
 #[test]
 fn golden_restore_points() {
     let mut rig = ControllerFixture::bootstrapped(3, 1);
+    rig.apply_change(proto::ControllerChange::Raise { level: proto::FormatLevel::LATEST }).unwrap();
     let next = Epoch(rig.controller.epoch().0 + 1);
     for (change, bytes) in restore_point_changes() {
         let change = ClusterChange::RestorePoints(change);
         assert_eq!(bytes_of(&change), [vec![13], bytes].concat());
         assert!(change.check_level(proto::FormatLevel::CLUSTER_SETTINGS).is_err());
-        rig.apply_cluster_change(change).unwrap();
+        rig.controller.execute_cluster_command(&ClusterCommand::new(None, change)).unwrap();
         assert_eq!(rig.controller.epoch(), next);
         assert_eq!(
             proto::decode::<Controller>(&proto::encode(&rig.controller)).as_ref(),

@@ -69,13 +69,7 @@ pub(super) async fn run_schedule_command(
             admin::request_and_print(admin, RouteCall::get(BackupStatusJson::PATH), text).await
         }
         Some(BackupScheduleCommand::Create { destination, every, at, keep, without_files }) => {
-            if bucket_name(Path::new(destination)).map_err(into_failure)?.is_none()
-                && !destination.starts_with('/')
-            {
-                return Err(Failure::Usage(format!(
-                    "the nodes write the backups, so the path must be absolute: {destination}"
-                )));
-            }
+            check_destination_address(destination)?;
             let body = json!({
                 "destination": destination, "interval_ms": every, "offset_ms": at, "keep": keep, "without_files": without_files,
             });
@@ -93,8 +87,18 @@ pub(super) async fn run_schedule_command(
     }
 }
 
+/// Checks that `destination` means the same on every node.
+pub(crate) fn check_destination_address(destination: &str) -> Result<(), Failure> {
+    if bucket_name(Path::new(destination)).map_err(into_failure)?.is_none() && !destination.starts_with('/') {
+        return Err(Failure::Usage(format!(
+            "the nodes write the backups, so the path must be absolute: {destination}"
+        )));
+    }
+    Ok(())
+}
+
 /// Sends this process SIGTERM once the node that started it closes its standard input, or dies.
-pub(super) fn terminate_with_parent() -> Result<(), Failure> {
+pub(crate) fn terminate_with_parent() -> Result<(), Failure> {
     let watch = || {
         let closed = io::copy(&mut io::stdin(), &mut io::sink());
         let signalled = kill_process(getpid(), Signal::TERM);
@@ -104,7 +108,7 @@ pub(super) fn terminate_with_parent() -> Result<(), Failure> {
     thread.map(drop).map_err(|error| Failure::Failed(format!("cannot start a thread: {error}")))
 }
 
-fn parse_interval_ms(text: &str) -> Result<u64, String> {
+pub(crate) fn parse_interval_ms(text: &str) -> Result<u64, String> {
     // `--every 24` is not meant as seconds.
     let ms = Some(to_millis(parse_duration(text)?)).filter(|_| text.ends_with(char::is_alphabetic));
     ms.filter(|ms| BackupSchedule::INTERVAL_MS.contains(ms))

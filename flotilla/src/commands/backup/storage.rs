@@ -59,7 +59,7 @@ fn variable(name: &str) -> Option<&'static str> {
 }
 
 /// As [`StorageArgs::resolve`], without a passphrase.
-pub(super) fn resolve_address(address: &Path) -> Result<BackupPath, Failure> {
+pub(crate) fn resolve_address(address: &Path) -> Result<BackupPath, Failure> {
     flotilla_backup::resolve_address(address, &variable, Arc::new(TerminalObserver::default()))
         .map_err(into_failure)
 }

@@ -27,6 +27,8 @@ const WITHOUT_VERBS: &[(&str, &str, &str)] = &[
     ("node", "create", "a node joins when it starts"),
     ("redis", ALL_VERBS, "Redis clients manage its keys"),
     ("replicas", "list create delete", "it is one number"),
+    ("restore-point", "show create delete", "`record` makes them, and `backup` has the verbs for one point"),
+    ("restore-point schedule", "list", "a cluster has one"),
     ("setting", "create delete", "the services define them"),
     ("shard", "create delete", "their number is fixed"),
     ("topic group", "create", "its first consumer creates it"),

@@ -3,10 +3,11 @@
 use crate::server::config::{BackupConfig, Config};
 use crate::server::reexec::own_program;
 use flotilla_backup::node_free_bytes_min;
-use proto::{ClusterMap, NodeId};
+use kvserver::NodeApi;
+use proto::NodeId;
 use serde_json::Value;
 use service_cli::ConnectionAdvice;
-use shardctrler::BackupState;
+use shardctrler::{BackupSchedule, BackupState};
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use std::sync::Arc;
@@ -47,12 +48,18 @@ impl BackupLauncher {
     pub(super) async fn run_backup_process(
         &self,
         state: &BackupState,
-        map: &ClusterMap,
+        schedule: &BackupSchedule,
         node: NodeId,
-        key_reserve_bytes: u64,
+        api: &dyn NodeApi,
     ) -> Result<BackupOutcome, String> {
         let failed = |error| format!("cannot run `flotilla backup`: {error}");
-        let mut child = self.build_command(state, map, node, key_reserve_bytes)?.spawn().map_err(failed)?;
+        let (mut command, folder) = self.build_command(&["backup"], &schedule.destination, node, api)?;
+        command.args(["--dated", "--since=last", "--keep", &schedule.keep.to_string()]);
+        command.args(schedule.without_files.then_some("--without-files"));
+        let has_used_folder = state.completed.is_some()
+            || state.last_good.as_ref().is_some_and(|good| Path::new(&good.location).starts_with(&folder));
+        command.args(has_used_folder.then_some("--expect-folder"));
+        let mut child = command.spawn().map_err(failed)?;
         let _stdin = child.stdin.take();
         let output = child.wait_with_output().await.map_err(failed)?;
         for line in reword_for_node(&output.stderr).lines() {
@@ -61,32 +68,23 @@ impl BackupLauncher {
         Ok(BackupOutcome::from_output(&output))
     }
 
-    fn build_command(
+    /// The command with these `arguments` and this node's settings, and the folder in `destination` that it writes to.
+    pub(super) fn build_command(
         &self,
-        state: &BackupState,
-        map: &ClusterMap,
+        arguments: &[&str],
+        destination: &str,
         node: NodeId,
-        key_reserve_bytes: u64,
-    ) -> Result<Command, String> {
-        let schedule = state.schedule.as_ref().ok_or("the schedule has been removed")?;
+        api: &dyn NodeApi,
+    ) -> Result<(Command, PathBuf), String> {
+        let map = api.cluster_map().map_err(|_| "the node does not know the cluster's map")?;
         // With a folder of its own, a restored cluster never touches the backups of its predecessor.
-        let folder = Path::new(&schedule.destination)
-            .join(map.cluster_id().ok_or("the cluster has no id")?.to_string());
+        let folder =
+            Path::new(destination).join(map.cluster_id().ok_or("the cluster has no id")?.to_string());
         let own = map.nodes.iter().find(|it| it.node == node).ok_or("the node has been removed")?;
         let mut command = Command::new(own_program());
-        command.arg("backup").arg(&folder).args([
-            "--dated",
-            "--since=last",
-            "--scheduled",
-            "--output=json",
-            "--log=warn",
-            "--profile=none",
-        ]);
-        command.args(["--keep", &schedule.keep.to_string(), "--nodes", &own.spec.http]);
-        command.args(schedule.without_files.then_some("--without-files"));
-        let has_used_folder = state.completed.is_some()
-            || state.last_good.as_ref().is_some_and(|good| Path::new(&good.location).starts_with(&folder));
-        command.args(has_used_folder.then_some("--expect-folder"));
+        command.args(arguments).arg(&folder).args(["--nodes", &own.spec.http]);
+        command.args(["--scheduled", "--output=json", "--log=warn", "--profile=none"]);
+        let key_reserve_bytes = api.status().disk_room.map_or(0, |room| room.needed_bytes);
         let free_bytes_min = node_free_bytes_min(&self.data, key_reserve_bytes, self.chunk_reserve_bytes)
             .map_err(|error| format!("cannot measure the free space in {}: {error}", self.data.display()))?;
         command.arg("--node-data").arg(&self.data).arg(format!("--node-free-bytes-min={free_bytes_min}"));
@@ -104,7 +102,7 @@ impl BackupLauncher {
             .env("TMPDIR", &self.data)
             .envs(self.settings.read_variables()?);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        Ok(command)
+        Ok((command, folder))
     }
 }
 
@@ -117,18 +115,20 @@ impl BackupOutcome {
         let (summary, stderr) =
             (serde_json::from_slice::<Value>(stdout).unwrap_or_default(), reword_for_node(stderr));
         let location = summary["folder"].as_str().map(str::to_owned);
-        let error = (!status.success() || location.is_none()).then(|| {
-            match stderr.lines().find_map(|line| line.strip_prefix("flotilla: ")) {
-                Some(why) => why.chars().take(BackupState::TEXT_CHARS_MAX).collect(),
-                None => format!("`flotilla backup` ended with {status}"),
-            }
-        });
+        let error = (!status.success() || location.is_none())
+            .then(|| find_error(&stderr).unwrap_or_else(|| format!("`flotilla backup` ended with {status}")));
         Self { location, is_damaged: status.code() == Some(DAMAGED_EXIT_CODE.into()), error }
     }
 }
 
+/// The error with which a child has ended.
+pub(super) fn find_error(stderr: &str) -> Option<String> {
+    let why = stderr.lines().find_map(|line| line.strip_prefix("flotilla: "))?;
+    Some(why.chars().take(BackupState::TEXT_CHARS_MAX).collect())
+}
+
 /// The child advises its own flag, which an operator can set only through the node's setting.
-fn reword_for_node(stderr: &[u8]) -> String {
+pub(super) fn reword_for_node(stderr: &[u8]) -> String {
     let advice = "set backup.token_file on each node to a file with a token of the role backup";
     String::from_utf8_lossy(stderr).replace(ConnectionAdvice::Token.advice(), advice)
 }

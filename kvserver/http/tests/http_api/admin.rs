@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use shardctrler::ExecuteError;
 
 /// One request for each of the paths, in an order in which none depends on another.
-pub(crate) const REQUESTS: [(&str, &[u8]); 29] = [
+pub(crate) const REQUESTS: [(&str, &[u8]); 32] = [
     ("GET /v1/cluster/map", b""),
     ("POST /v1/cluster/controller/rebuild", b""),
     ("POST /v1/cluster/groups", br#"{"count":1}"#),

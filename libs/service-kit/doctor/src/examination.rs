@@ -6,6 +6,7 @@ use crate::finding::DoctorFinding;
 use crate::lost_group::GivenUpGroups;
 use crate::node_probe::{NodeDiagnosticData, probe_node};
 use crate::quorum_reader::QuorumReader;
+use crate::restore_points::{RestorePointStatus, check_restore_points};
 use crate::shards::ShardList;
 use crate::survey::ClusterStatusReports;
 use crate::{
@@ -44,13 +45,14 @@ pub async fn examine_cluster(
     let answers = probe_nodes(reader, survey).await;
     let quorum = QuorumReader::new(reader, survey, answers.iter().map(|(node, it)| (*node, &it.metrics)));
     let first = &quorum.addresses[0];
-    let (identities, map, given_up, shard_list, storage, data) = tokio::join!(
+    let (identities, map, given_up, shard_list, storage, data, points) = tokio::join!(
         identity::fetch_identities(reader, addresses),
         reader.fetch_first_map(quorum.addresses.clone()),
         reader.get_json::<GivenUpGroups>(first, "/v1/cluster/given-up"),
         quorum.reader.get_json::<ShardList>(first, "/v1/cluster/shards"),
         fetch_chunk_storage(reader, survey),
         quorum.fetch_stored_data(),
+        reader.get_json::<RestorePointStatus>(first, "/v1/cluster/restore-points"),
     );
     let released = fetch_released_blobs(&quorum.reader, first, &storage).await;
     let subjects = [
@@ -59,6 +61,7 @@ pub async fn examine_cluster(
         ("given-up groups", given_up.is_ok()),
         ("shard balance", shard_list.is_ok()),
         ("stored data", data.is_some()),
+        ("restore points", points.is_ok()),
     ];
     let unchecked = subjects.into_iter().filter(|(_, is_known)| !is_known).map(|(name, _)| name).collect();
 
@@ -82,6 +85,7 @@ pub async fn examine_cluster(
     let problems = chunk_storage_problems(&storage, released);
     findings.extend(problems.map(|(saw, advice)| DoctorFinding::warning("chunks", saw, advice)));
     findings.extend(data.unwrap_or_default().findings.into_iter().map(data_finding));
+    findings.extend(points.iter().filter_map(check_restore_points));
     ClusterDiagnosis { findings, unchecked }
 }
 

@@ -28,6 +28,7 @@ mod lost_majority;
 mod node_probe;
 mod quorum_reader;
 mod refusals;
+mod restore_points;
 mod shards;
 mod survey;
 mod zones;

@@ -1,0 +1,238 @@
+//! `flotilla restore-point record`, in the foreground or as the child of a node.
+
+use super::arguments::PointPolicyArgs;
+use crate::commands::admin::connector::command_context;
+use crate::commands::backup::NodeDiskArgs;
+use crate::commands::backup::schedule::terminate_with_parent;
+use crate::commands::backup::storage::StorageArgs;
+use crate::commands::backup_error::into_failure;
+use crate::commands::interruption::{interruptible, run_until_signal};
+use crate::commands::observer::TerminalObserver;
+use crate::server::backup_runner::{DAMAGED_EXIT_CODE, RecorderMessage};
+use flotilla_backup::{
+    Context, Error, Observer, Progress, Question, RecordedPoint, RecorderEvent, RecorderOptions, Stage,
+    good_point_record, probe_recorder, record_points, report_point_attempt,
+};
+use futures_util::future::LocalBoxFuture;
+use serde_json::json;
+use service_cli::arguments::to_millis;
+use service_cli::output::{OutputFormat, write_line};
+use service_cli::signals::{ShutdownSignal, ShutdownSignalReceiver};
+use service_cli::terminal::format_bytes;
+use service_cli::{Failure, NodesFlag};
+use shardctrler::BackupRecord;
+use std::cell::Cell;
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+const POINTS_STAY: &str = ", the recorded points stay";
+
+const HELP: &str = "The first point copies the whole cluster, and each later one only the changes. After the first, the command
+reports a failure and tries again. It needs the same token, passphrase and variables as `flotilla backup`.
+
+Exit codes:
+  0  --count points are recorded
+  1  failed
+  2  the command line is wrong
+  3  the last point restores, but lacks something
+  129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it";
+
+/// The last point or error; `None` before the first.
+type LastAttempt = Option<Result<BackupRecord, String>>;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = HELP)]
+pub(super) struct RecordArgs {
+    /// The folder of points, or s3://BUCKET/PATH
+    destination: PathBuf,
+    #[command(flatten)]
+    policy: PointPolicyArgs,
+    /// Stop after this many points
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
+    count: Option<u64>,
+    /// Run as the child of a node, which reads the output, and ends the command by closing standard input
+    #[arg(long, hide = true)]
+    scheduled: bool,
+    /// Only check that recording could begin
+    #[arg(long, hide = true)]
+    probe: bool,
+    #[command(flatten)]
+    node_disk: NodeDiskArgs,
+    #[command(flatten)]
+    storage: StorageArgs,
+    #[command(flatten)]
+    nodes: NodesFlag,
+    /// Output format
+    #[arg(long, value_enum, default_value_t)]
+    output: OutputFormat,
+}
+
+pub(super) async fn run(args: &RecordArgs) -> Result<(), Failure> {
+    let context = if args.scheduled {
+        terminate_with_parent()?;
+        command_context(&args.nodes, ParentObserver { is_quiet: args.probe })
+    } else {
+        command_context(&args.nodes, TerminalObserver::default())
+    };
+    // Before signals are caught: the passphrase may come from a pipe or a terminal.
+    let (folder, node_disk) = (args.storage.resolve(&args.destination)?, args.node_disk.to_node_disk());
+    node_disk.check_destination(&folder, &*context.observer).map_err(into_failure)?;
+    let mut signals = ShutdownSignalReceiver::install_handlers()?;
+    let options = RecorderOptions {
+        folder: interruptible(folder)?,
+        interval: Duration::from_millis(args.policy.every),
+        retention: args.policy.keep.clone(),
+        count: args.count,
+        without_files: args.policy.without_files,
+        node_disk,
+    };
+    if args.probe {
+        run_until_signal(&mut signals, probe_recorder(&context, &options), "").await
+    } else if args.scheduled {
+        let recording =
+            record_points(&context, &options, |event| send_to_parent(&to_message(&options, event)));
+        run_until_signal(&mut signals, recording, POINTS_STAY).await
+    } else {
+        record_in_foreground(&context, &options, args.output, &mut signals).await
+    }
+}
+
+async fn record_in_foreground(
+    context: &Context,
+    options: &RecorderOptions,
+    output: OutputFormat,
+    signals: &mut ShutdownSignalReceiver,
+) -> Result<(), Failure> {
+    let (attempts, output_error) = (watch::Sender::<LastAttempt>::new(None), watch::Sender::new(None));
+    let (reported, mut output_failed) = (attempts.subscribe(), output_error.subscribe());
+    let recording = record_points(context, options, |event| {
+        let attempt = match event {
+            RecorderEvent::Recorded(point) => {
+                if let Err(error) = print_point(&point, output) {
+                    output_error.send_replace(Some(error));
+                }
+                good_point_record(options, &point)
+            }
+            RecorderEvent::Failed(error) => Err(into_failure(error).to_string()),
+        };
+        if let Err(why) = &attempt {
+            tracing::warn!("{why}");
+        }
+        attempts.send_replace(Some(attempt));
+    });
+    let ended = tokio::select! {
+        ended = run_until_signal(signals, recording, POINTS_STAY) => ended,
+        () = report_attempts(context, options, reported) => Ok(()),
+        _ = output_failed.changed() => Ok(()),
+    };
+    let last = attempts.borrow().clone();
+    // After Ctrl-C, nobody expects another point. After SIGTERM, a service manager should start the command again.
+    if let (Some(last), Ok(()) | Err(Failure::Interrupted(ShutdownSignal::Interrupt, _))) = (&last, &ended)
+        && let Err(why) = report_point_attempt(context, options, last, false).await
+    {
+        warn_unreported(&why);
+    }
+    ended?;
+    match (output_error.send_replace(None), last) {
+        (Some(error), _) => Err(error.into()),
+        (None, Some(Err(damage))) => Err(Failure::Exit(DAMAGED_EXIT_CODE, damage)),
+        (None, _) => Ok(()),
+    }
+}
+
+/// Runs beside the recorder, so that a slow controller delays no point.
+async fn report_attempts(
+    context: &Context,
+    options: &RecorderOptions,
+    mut attempts: watch::Receiver<LastAttempt>,
+) {
+    let mut has_warned = false;
+    while attempts.changed().await.is_ok() {
+        let Some(attempt) = attempts.borrow_and_update().clone() else { continue };
+        let reported = report_point_attempt(context, options, &attempt, options.count.is_none()).await;
+        if let (Err(why), false) = (&reported, has_warned) {
+            warn_unreported(why);
+        }
+        has_warned = reported.is_err();
+    }
+}
+
+fn warn_unreported(why: &Error) {
+    tracing::warn!("`flotilla status` may not show the last restore point: {why}");
+}
+
+fn print_point(point: &RecordedPoint, output: OutputFormat) -> std::io::Result<()> {
+    let (taken, folder) =
+        (flotilla_backup::format_point_time(point.taken_ms), point.folder.to_string_lossy());
+    let (duration_ms, pause_ms) = (to_millis(point.duration), to_millis(point.pause));
+    let (changes, bytes) = (point.changes, format_bytes(point.written_bytes));
+    let text = format!("{taken}: {changes} changes, {bytes} in {duration_ms} ms, {folder}");
+    let json = json!({
+        "folder": folder, "taken": taken, "taken_ms": point.taken_ms, "changes": changes, "written_bytes": point.written_bytes,
+        "duration_ms": duration_ms, "pause_ms": pause_ms, "is_resync": point.is_resync,
+    });
+    output.write_text_or_json(text, json)
+}
+
+fn to_message(options: &RecorderOptions, event: RecorderEvent) -> RecorderMessage {
+    match event {
+        RecorderEvent::Recorded(point) => match good_point_record(options, &point) {
+            Ok(BackupRecord { taken_ms, location, .. }) => RecorderMessage::Point { taken_ms, location },
+            Err(damage) => RecorderMessage::Damage(damage),
+        },
+        RecorderEvent::Failed(error) => RecorderMessage::Failure(into_failure(error).to_string()),
+    }
+}
+
+fn send_to_parent(message: &RecorderMessage) {
+    // A node that has stopped reading has also closed standard input, which ends this process.
+    if let Err(error) = write_line(&json!(message).to_string()) {
+        tracing::debug!(%error, "cannot write to the node");
+    }
+}
+
+/// Sends progress to the node, which thereby tells a long point from a hang.
+struct ParentObserver {
+    /// Probes recur, and their warnings would fill the node's log.
+    is_quiet: bool,
+}
+
+impl Observer for ParentObserver {
+    fn begin_stage(&self, _: Stage) -> Box<dyn Progress> {
+        send_to_parent(&RecorderMessage::Progress);
+        Box::new(ParentProgress { sent_at: Cell::new(Instant::now()) })
+    }
+
+    fn warn(&self, message: &str) {
+        if !self.is_quiet {
+            tracing::warn!("{message}");
+        }
+    }
+
+    fn note(&self, lines: &str) {
+        lines.lines().for_each(|line| self.warn(line));
+    }
+
+    fn confirm<'a>(&'a self, _: Question<'a>) -> LocalBoxFuture<'a, Result<(), Error>> {
+        Box::pin(async { Err(Error::Failed("a node cannot confirm a loss of data".to_owned())) })
+    }
+}
+
+struct ParentProgress {
+    sent_at: Cell<Instant>,
+}
+
+impl Progress for ParentProgress {
+    fn advance(&self, amount: u64) {
+        if amount > 0 && self.sent_at.get().elapsed() >= PROGRESS_INTERVAL {
+            self.sent_at.set(Instant::now());
+            send_to_parent(&RecorderMessage::Progress);
+        }
+    }
+
+    fn set_remaining(&self, _: u64) {}
+}
