@@ -109,6 +109,8 @@ mod status;
 mod stored_data;
 mod supervisor;
 mod task;
+#[doc(hidden)]
+pub mod topic_attachment;
 mod tree_data;
 mod unread_input;
 mod websocket_close;

@@ -85,6 +85,21 @@ pub trait Service: Send + Sync + 'static {
         self.has_node_keys().then(|| crate::dataset::PlainSpace::new(self.name(), &[]))
     }
 
+    /// As [`dataset_kinds`](Self::dataset_kinds), for kinds whose datasets include the state of other `services`.
+    #[doc(hidden)]
+    fn dataset_kinds_among(
+        &self,
+        _services: &[Box<dyn Service>],
+    ) -> Vec<Box<dyn crate::dataset::DatasetKind>> {
+        self.dataset_kinds()
+    }
+
+    /// What it keeps about topics, and must follow one that is restored alone.
+    #[doc(hidden)]
+    fn topic_attachment(&self) -> Option<Box<dyn crate::topic_attachment::TopicAttachment>> {
+        None
+    }
+
     /// Its stored rules that act without a request, apart from [those of its kinds](DataKind::automations).
     fn automations(&self) -> Vec<Automation> {
         Vec::new()
