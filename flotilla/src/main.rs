@@ -14,9 +14,9 @@ use clap::FromArgMatches;
 #[cfg(feature = "bench")]
 use commands::bench;
 use commands::{
-    app, automation, backup, cert, controller, damage, doctor, group, help, init, inspect, kv, manual,
-    node_command, profile, rate_limit, ready, recover, replicas, restore, restore_point, setting, shard,
-    space, status, synonyms, token, top, upgrade, verify,
+    app, automation, backup, cert, controller, damage, doctor, group, help, init, inspect, inspect_backup,
+    kv, manual, node_command, profile, rate_limit, ready, recover, replicas, restore, restore_point, setting,
+    shard, space, status, synonyms, token, top, upgrade, verify,
 };
 use server::supervisor::SystemdNotifier;
 use server::{config, dev, node_lifecycle, reexec, reload};
@@ -104,6 +104,11 @@ fn all_commands() -> Vec<CliCommand> {
         CliCommand::new_standalone("inspect", Keys, "Show a stopped node's data", |args, invocation| {
             start_logging(&invocation, logging::COMMAND_FILTER)?;
             block_on(1, inspect::run(args, std::env::temp_dir()))?
+        }),
+        CliCommand::new_standalone("inspect-backup", Keys, "Read and compare backups", |args, invocation| {
+            start_logging(&invocation, logging::COMMAND_FILTER)?;
+            descriptors::raise_open_file_limit();
+            block_on(1, inspect_backup::run(args))?
         }),
         CliCommand::new("automation", Keys, "Resume what a restore has paused", automation::run),
         CliCommand::new("verify", Keys, "Read, compare and repair all copies", verify::run),

@@ -3,7 +3,7 @@
 use client::tree::TreeError;
 use common::terminal_escape::escape_line;
 use kvserver::offline::OfflineError;
-use proto::ErrorClass;
+use proto::{Code, ErrorClass};
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
@@ -65,8 +65,28 @@ impl Error {
         Self::Failed(format!("cannot {action} {}: {error}", path.display()))
     }
 
+    /// The error as a view or a writer reports it to a kind of dataset.
+    pub(crate) fn into_data_error(self) -> proto::Error {
+        match self {
+            Self::Client(client::Error::Rejected { code, message }) => proto::Error::new(code, message),
+            error => proto::Error::new(Code::Internal, error.to_string()),
+        }
+    }
+
     pub(crate) fn into_unfinished(self, state: &str, advice: &str) -> Self {
         Self::Unfinished { state: state.to_owned(), cause: Box::new(self), advice: advice.to_owned() }
+    }
+}
+
+/// The error of a kind of dataset. A refusal keeps its code, so that a restore can wait for storage.
+impl From<proto::Error> for Error {
+    fn from(error: proto::Error) -> Self {
+        match error.code.class() {
+            ErrorClass::StorageFull | ErrorClass::Unauthenticated | ErrorClass::PermissionDenied => {
+                Self::Client(client::Error::Rejected { code: error.code, message: error.message })
+            }
+            _ => Self::from_error(error.message),
+        }
     }
 }
 

@@ -39,6 +39,8 @@ pub enum Stage {
     CopyChunks,
     /// Verifies checksums; counts files.
     VerifyFiles,
+    /// Reads about this many keys of a backup.
+    ReadKeys(u64),
     /// Writes this many bytes of chunks to a cluster.
     RestoreChunks(u64),
     /// Writes this many keys to a cluster.

@@ -28,6 +28,7 @@ impl Observer for TerminalObserver {
             Stage::CopyGroups => progress_bar(Some(0), "bytes"),
             Stage::WriteKeys => progress_bar(None, "bytes").with_message("written"),
             Stage::CopyChunks => progress_bar(None, "bytes").with_message("of files"),
+            Stage::ReadKeys(keys) => progress_bar(Some(keys), "keys").with_message("read"),
             Stage::VerifyFiles => progress_bar(None, "files"),
             Stage::RestoreChunks(bytes) => progress_bar(Some(bytes), "bytes"),
             Stage::RestoreKeys(keys) => progress_bar(Some(keys), "keys"),

@@ -19,6 +19,9 @@ use std::io::{self, BufRead, Read, Write};
 /// The header of each pack; its last digit is the format version.
 const MAGIC: &[u8; 18] = b"flotilla chunks 1\n";
 
+/// A chunk's blob id, number, length and checksum.
+const HEADER_BYTES: u64 = 32 + 4 + 4 + 32;
+
 /// The size at which a pack is closed, so that damage is confined to one pack.
 const PACK_BYTES: usize = 64 << 20;
 
@@ -88,6 +91,13 @@ pub(crate) struct PackEntryHeader {
     sha256: [u8; 32],
 }
 
+impl PackEntryHeader {
+    /// The size of the header and its data.
+    pub(crate) fn entry_bytes(&self) -> u64 {
+        HEADER_BYTES + u64::from(self.length)
+    }
+}
+
 /// Reads one pack.
 pub(crate) struct PackReader {
     path: BackupPath,
@@ -104,6 +114,13 @@ impl PackReader {
             true => Ok(pack),
             false => Err(corruption_error(&pack.path, "it holds no chunks")),
         }
+    }
+
+    /// Opens a pack at the chunk that follows `offset` [bytes of entries](PackEntryHeader::entry_bytes).
+    pub(crate) fn open_at(path: BackupPath, offset: u64) -> Result<Self, Error> {
+        let mut file = BackupFileReader::open(&path).map_err(|error| path.io_failure("read", error))?;
+        file.skip_bytes(MAGIC.len() + offset as usize);
+        Ok(Self { path, file, unread_bytes: 0 })
     }
 
     /// Skips to the next chunk; `None` at the end.

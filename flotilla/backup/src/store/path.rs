@@ -77,6 +77,12 @@ impl BackupPath {
         Self { passphrase: passphrase.map(|text| Arc::new(Passphrase::new(text))), ..self }
     }
 
+    /// Backups at this path have the passphrase of `other`.
+    #[must_use]
+    pub fn with_passphrase_of(self, other: &Self) -> Self {
+        Self { passphrase: other.passphrase.clone(), ..self }
+    }
+
     /// Whether it is in a bucket.
     pub fn is_remote(&self) -> bool {
         self.bucket.is_some()

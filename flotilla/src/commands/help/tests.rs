@@ -16,6 +16,7 @@ const WITHOUT_VERBS: &[(&str, &str, &str)] = &[
     ("zookeeper", ALL_VERBS, "ZooKeeper clients manage its znodes"),
     ("file upload", "show create", "`put` starts them, and `list` shows all that is known"),
     ("inspect", "create delete", "it only reads"),
+    ("inspect-backup", "create delete", "it only reads"),
     ("lab", "show create delete", "its subcommands are demonstrations"),
     ("lab exercise", "create delete", "they are built in"),
     ("lab learn", "create delete", "the pages are built in"),

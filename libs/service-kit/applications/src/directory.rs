@@ -6,7 +6,8 @@ use client::{Client, Code, Error, Value, WritePrecondition};
 use service_recipes::{bad_request, missing_space_as_empty, to_json};
 use std::ops::Range;
 
-const KEY: &str = "applications";
+/// The key in [`APPLICATIONS_SPACE`] whose value is a JSON array of all records.
+pub const DIRECTORY_KEY: &str = "applications";
 
 const APPLICATIONS_MAX: usize = 1_000;
 
@@ -29,11 +30,13 @@ pub async fn list_applications(client: &Client) -> Result<Vec<Application>, Erro
 
 impl ApplicationDirectory {
     pub(crate) async fn read(client: &Client) -> Result<Self, Error> {
-        let found = missing_space_as_empty(client.space(APPLICATIONS_SPACE).get(KEY).await)?;
+        let found = missing_space_as_empty(client.space(APPLICATIONS_SPACE).get(DIRECTORY_KEY).await)?;
         let json = found.as_ref().map_or(&b"[]"[..], |found| &found.bytes[..]);
         let records = serde_json::from_slice(json).map_err(|error| Error::Rejected {
             code: Code::Internal,
-            message: format!("the key {KEY} of the space {APPLICATIONS_SPACE} is malformed: {error}"),
+            message: format!(
+                "the key {DIRECTORY_KEY} of the space {APPLICATIONS_SPACE} is malformed: {error}"
+            ),
         })?;
         Ok(Self { records, unchanged: Value::unchanged(found.as_ref()) })
     }
@@ -62,7 +65,11 @@ impl ApplicationDirectory {
                 "there are {APPLICATIONS_MAX} applications, which is the limit"
             )));
         }
-        match client.space(APPLICATIONS_SPACE).put_if(KEY, to_json(&self.records), self.unchanged).await {
+        match client
+            .space(APPLICATIONS_SPACE)
+            .put_if(DIRECTORY_KEY, to_json(&self.records), self.unchanged)
+            .await
+        {
             Ok(_) => Ok(true),
             Err(Error::VersionMismatch { .. }) => Ok(false),
             Err(error) => Err(error),

@@ -21,7 +21,7 @@ mod variables;
 
 pub use addresses::{EndpointKind, ServiceAddress, survey_addresses};
 pub use application::{Application, ApplicationState, parse_application_name, parse_bucket_suffix};
-pub use directory::list_applications;
+pub use directory::{DIRECTORY_KEY, list_applications};
 pub use domains::parse_domain;
 pub use formats::{format_docker_env, format_dotenv, format_kubernetes};
 pub use lifecycle::{ApplicationAdminClient, ApplicationChange, provision};

@@ -1,0 +1,197 @@
+//! Compares the datasets of two views, one after the other. All changes go to one temporary file.
+
+use super::expansion::DatasetPair;
+use super::record_file::{RecordReader, RecordRun, RecordWriter, decode_value, encode_value};
+use super::sorted_items::{SortedItems, StoredItem};
+use crate::error::Error;
+use common::units::format_bytes;
+use futures_util::{TryStreamExt, stream};
+use serde::Serialize;
+use service_host::dataset::{ChangeList, DataStream, DataView, Item, ItemChange, ItemClass};
+use std::cmp::Ordering;
+use std::fmt;
+use tokio::task::coop::consume_budget;
+
+/// What counts as a change.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct CompareOptions {
+    /// Whether an item that only the current view has is deleted. Otherwise no count includes it.
+    pub(crate) deletes: bool,
+    /// An expiry that an earlier run has moved by this much is unchanged too.
+    pub(crate) expiry_shift_ms: i64,
+}
+
+/// What turns the current view into the wanted one.
+pub struct Comparison {
+    /// All compared datasets, with or without changes.
+    pub datasets: Vec<DatasetChanges>,
+}
+
+impl Comparison {
+    /// The sums over all datasets.
+    pub fn totals(&self) -> ChangeCounts {
+        let mut totals = ChangeCounts::default();
+        for DatasetChanges { counts, .. } in &self.datasets {
+            totals.created += counts.created;
+            totals.changed += counts.changed;
+            totals.deleted += counts.deleted;
+            totals.unchanged += counts.unchanged;
+        }
+        totals
+    }
+}
+
+/// The changes of one dataset.
+pub struct DatasetChanges {
+    /// What was compared.
+    pub pair: DatasetPair,
+    /// How much differs.
+    pub counts: ChangeCounts,
+    /// How many items the destination has, without metadata.
+    pub current_contents: u64,
+    changes: RecordRun,
+}
+
+impl ChangeList for DatasetChanges {
+    fn read_changes(&self) -> DataStream<'_, ItemChange> {
+        Box::pin(stream::try_unfold(self.changes.read_records(), read_change).map_err(Error::into_data_error))
+    }
+}
+
+/// The items of a comparison, by what happens to them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct ChangeCounts {
+    /// Only the wanted view has them.
+    pub created: ItemCount,
+    /// With their wanted sizes.
+    pub changed: ItemCount,
+    /// Only the current view has them.
+    pub deleted: ItemCount,
+    /// They are equal in both views.
+    pub unchanged: ItemCount,
+}
+
+impl ChangeCounts {
+    /// How many items are created, changed or deleted.
+    pub fn changes(&self) -> u64 {
+        self.created.items + self.changed.items + self.deleted.items
+    }
+
+    /// Counts an item, and returns it if it changes.
+    fn count_item<'a>(
+        &mut self,
+        wanted: Option<&'a Item>,
+        current: Option<&'a Item>,
+        options: CompareOptions,
+    ) -> Option<&'a Item> {
+        let (count, item) = match (wanted, current) {
+            (Some(wanted), Some(current)) if wanted.is_restored_in(current, options.expiry_shift_ms) => {
+                self.unchanged.add_item(wanted);
+                return None;
+            }
+            (Some(wanted), Some(_)) => (&mut self.changed, wanted),
+            (Some(wanted), None) => (&mut self.created, wanted),
+            (None, current) => (&mut self.deleted, current.filter(|_| options.deletes)?),
+        };
+        count.add_item(item);
+        Some(item)
+    }
+}
+
+impl fmt::Display for ChangeCounts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (count, verb) in [(self.created, "created"), (self.changed, "changed"), (self.deleted, "deleted")]
+        {
+            match count.bytes {
+                0 => write!(f, "{} {verb}, ", count.items)?,
+                bytes => write!(f, "{} {verb} ({}), ", count.items, format_bytes(bytes))?,
+            }
+        }
+        write!(f, "{} unchanged", self.unchanged.items)
+    }
+}
+
+/// A number of items, and their size.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct ItemCount {
+    /// How many.
+    pub items: u64,
+    /// The sum of their sizes.
+    pub bytes: u64,
+}
+
+impl ItemCount {
+    pub(crate) fn add_item(&mut self, item: &Item) {
+        *self += Self { items: 1, bytes: item.bytes };
+    }
+}
+
+impl std::ops::AddAssign for ItemCount {
+    fn add_assign(&mut self, other: Self) {
+        self.items += other.items;
+        self.bytes = self.bytes.saturating_add(other.bytes);
+    }
+}
+
+/// Compares each pair's source in `wanted` with its destination in `current`.
+pub(crate) async fn compare_datasets(
+    pairs: Vec<DatasetPair>,
+    wanted: &dyn DataView,
+    current: &dyn DataView,
+    options: CompareOptions,
+) -> Result<Comparison, Error> {
+    let (mut file, mut datasets) = (RecordWriter::new()?, Vec::new());
+    for pair in pairs {
+        let wanted = SortedItems::sort(pair.kind.list_items(wanted, &pair.source)).await?;
+        let current = SortedItems::sort(pair.kind.list_items(current, &pair.destination)).await?;
+        datasets.push(join_listings(pair, wanted, current, options, &mut file).await?);
+    }
+    Ok(Comparison { datasets })
+}
+
+/// A merge join. Renaming replaces a prefix that all names have, so it keeps their order.
+async fn join_listings(
+    pair: DatasetPair,
+    mut wanted_items: SortedItems,
+    mut current_items: SortedItems,
+    options: CompareOptions,
+    file: &mut RecordWriter,
+) -> Result<DatasetChanges, Error> {
+    let new_name = |item: &Item| item.name_at(&pair.source, &pair.destination);
+    let (mut counts, mut current_contents) = (ChangeCounts::default(), 0);
+    let (mut next_wanted, mut next_current) =
+        (wanted_items.next_item().await?, current_items.next_item().await?);
+    loop {
+        let order = match (&next_wanted, &next_current) {
+            (Some(wanted), Some(current)) => {
+                (wanted.class, &new_name(wanted)).cmp(&(current.class, &current.name))
+            }
+            (Some(_), None) => Ordering::Less,
+            (None, Some(_)) => Ordering::Greater,
+            (None, None) => break,
+        };
+        let (mut wanted, mut current) = (None, None);
+        if order.is_le() {
+            wanted = std::mem::replace(&mut next_wanted, wanted_items.next_item().await?);
+        }
+        if order.is_ge() {
+            current = std::mem::replace(&mut next_current, current_items.next_item().await?);
+        }
+        current_contents += u64::from(current.as_ref().is_some_and(|item| item.class == ItemClass::Contents));
+        if let Some(item) = counts.count_item(wanted.as_ref(), current.as_ref(), options) {
+            let name = if wanted.is_some() { new_name(item) } else { item.name.clone() };
+            file.append_record(
+                &name,
+                &encode_value(&(wanted.map(StoredItem::from), current.map(StoredItem::from)))?,
+            )?;
+        }
+    }
+    Ok(DatasetChanges { pair, counts, current_contents, changes: file.finish_run()? })
+}
+
+async fn read_change(mut records: RecordReader) -> Result<Option<(ItemChange, RecordReader)>, Error> {
+    consume_budget().await;
+    let Some((name, sides)) = records.next_record()? else { return Ok(None) };
+    let (wanted, current): (Option<StoredItem>, Option<StoredItem>) = decode_value(&sides)?;
+    Ok(Some((ItemChange { name, wanted: wanted.map(Item::from), current: current.map(Item::from) }, records)))
+}

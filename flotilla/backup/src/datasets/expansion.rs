@@ -1,0 +1,319 @@
+//! Turns selectors into the datasets that they mean, and refuses those that select nothing.
+
+use super::kinds::{BUCKET, REDIS_DATABASE, SPACE, TOPIC, dataset_kinds, find_kind};
+use super::ownership::{ApplicationRecords, name_in_application};
+use super::selector::{Selector, SelectorSet, whole_dataset};
+use crate::error::Error;
+use crate::kinds::names_blobs;
+use crate::observer::Observer;
+use applications::parse_application_name;
+use common::sort::SortIndirect;
+use common::terminal_escape::escape_line;
+use futures_util::TryStreamExt;
+use service_host::dataset::{DataView, DatasetKind, ItemFilter, Selection};
+use std::collections::BTreeSet;
+use std::fmt;
+use std::rc::Rc;
+
+/// How many names a refusal suggests.
+const HINTS_MAX: usize = 5;
+
+/// A selection in the wanted view, and its place in the current one. It is displayed as the destination's kind and name.
+#[derive(Clone)]
+pub struct DatasetPair {
+    /// The kind of both.
+    pub kind: Rc<dyn DatasetKind>,
+    /// What is read.
+    pub source: Selection,
+    /// Where it goes.
+    pub destination: Selection,
+}
+
+impl DatasetPair {
+    fn in_place(kind: &Rc<dyn DatasetKind>, selection: Selection) -> Self {
+        Self { kind: kind.clone(), source: selection.clone(), destination: selection }
+    }
+
+    fn rename_destination(&mut self, name: &str) {
+        match &mut self.destination.items {
+            ItemFilter::All => name.clone_into(&mut self.destination.dataset),
+            ItemFilter::Prefix(bytes) | ItemFilter::Exact(bytes) => *bytes = name.into(),
+        }
+    }
+}
+
+impl fmt::Display for DatasetPair {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.kind.name(), escape_line(&self.destination.dataset))
+    }
+}
+
+/// The pairs of a restore, whose destinations are disjoint. An application, and everything, include what only `current` has.
+pub(crate) async fn expand_selectors(
+    set: &SelectorSet,
+    wanted: &dyn DataView,
+    current: &dyn DataView,
+    observer: &dyn Observer,
+) -> Result<Vec<DatasetPair>, Error> {
+    let new_name = set.new_name.as_deref();
+    if new_name.is_some()
+        && set.selectors.first().is_none_or(|first| set.selectors.iter().any(|it| it != first))
+    {
+        return Err(Error::Invalid("--as renames one thing: select exactly one".to_owned()));
+    }
+    let expander = RestoreExpander { kinds: dataset_kinds(), wanted, current, observer };
+    let mut pairs = if set.selectors.is_empty() { expander.expand_everything().await? } else { Vec::new() };
+    for selector in &set.selectors {
+        match selector {
+            Selector::Dataset { kind, selection } => {
+                pairs.push(expander.expand_dataset(kind, selection, new_name).await?)
+            }
+            Selector::Application(name) => {
+                pairs.extend(expander.expand_application(name, new_name.unwrap_or(name)).await?)
+            }
+        }
+    }
+    remove_overlaps(pairs)
+}
+
+/// What the selectors name in any of the `views`, each once and under its own name.
+pub(crate) async fn find_datasets(
+    set: &SelectorSet,
+    views: &[&dyn DataView],
+) -> Result<Vec<DatasetPair>, Error> {
+    let (kinds, mut pairs) = (dataset_kinds(), Vec::new());
+    for view in views {
+        if set.selectors.is_empty() {
+            pairs.extend(list_all(&kinds, *view).await?);
+        }
+        for selector in &set.selectors {
+            pairs.extend(list_selected(&kinds, selector, *view).await?);
+        }
+    }
+    remove_overlaps(pairs)
+}
+
+/// Refuses a selector that has no item in any of the `views`, which are backups.
+pub(crate) async fn require_items(set: &SelectorSet, views: &[&dyn DataView]) -> Result<(), Error> {
+    let kinds = dataset_kinds();
+    for selector in &set.selectors {
+        if !has_items(&kinds, selector, views).await? {
+            let hint = suggest_names(&kinds, selector, views).await?;
+            return Err(Error::Missing(format!("the backup has nothing for {selector}{hint}")));
+        }
+    }
+    Ok(())
+}
+
+struct RestoreExpander<'a> {
+    kinds: Vec<Rc<dyn DatasetKind>>,
+    wanted: &'a dyn DataView,
+    current: &'a dyn DataView,
+    observer: &'a dyn Observer,
+}
+
+impl RestoreExpander<'_> {
+    async fn expand_everything(&self) -> Result<Vec<DatasetPair>, Error> {
+        let mut pairs = Vec::new();
+        for pair in find_datasets(&SelectorSet::default(), &[self.wanted, self.current]).await? {
+            match self.describe_new_owner(&pair).await? {
+                Some(why) => self.observer.warn(&format!("{why}, and stays as it is")),
+                None => pairs.push(pair),
+            }
+        }
+        Ok(self.spare_omitted_files(pairs))
+    }
+
+    async fn expand_dataset(
+        &self,
+        kind: &str,
+        selection: &Selection,
+        new_name: Option<&str>,
+    ) -> Result<DatasetPair, Error> {
+        let mut pair = DatasetPair::in_place(find_kind(&self.kinds, kind)?, selection.clone());
+        if let Some(name) = new_name {
+            pair.rename_destination(name);
+        }
+        match self.describe_new_owner(&pair).await? {
+            Some(why) => {
+                Err(Error::Failed(format!("{why}: use --app, or restore it into another database with --as")))
+            }
+            None => Ok(pair),
+        }
+    }
+
+    async fn expand_application(&self, name: &str, new_name: &str) -> Result<Vec<DatasetPair>, Error> {
+        parse_application_name(new_name).map_err(Error::Invalid)?;
+        let mut pairs = Vec::new();
+        for (view, owner) in [(self.wanted, name), (self.current, new_name)] {
+            let owned = list_owned(&self.kinds, owner, view).await?;
+            for DatasetPair { kind, source, .. } in
+                owned.into_iter().filter(|it| it.kind.name() != REDIS_DATABASE)
+            {
+                let [source, destination] = [name, new_name].map(|other| {
+                    whole_dataset(name_in_application(kind.name(), &source.dataset, owner, other))
+                });
+                pairs.push(DatasetPair { kind, source, destination });
+            }
+        }
+        pairs.extend(self.pair_databases(name, new_name).await?);
+        Ok(self.spare_omitted_files(pairs))
+    }
+
+    /// The database that the application had goes to the one that it has, whatever their numbers.
+    async fn pair_databases(&self, name: &str, new_name: &str) -> Result<Option<DatasetPair>, Error> {
+        let source = ApplicationRecords::read(self.wanted).await?.database_of(name).map(whole_dataset);
+        let destination =
+            ApplicationRecords::read(self.current).await?.database_of(new_name).map(whole_dataset);
+        let Some(selection) = source.as_ref().or(destination.as_ref()) else { return Ok(None) };
+        let pair = DatasetPair::in_place(find_kind(&self.kinds, REDIS_DATABASE)?, selection.clone());
+        let has_data = has_source_items(&pair, self.wanted).await?;
+        match destination {
+            // In the backup, that number has somebody else's data.
+            Some(_) if source.is_none() && has_data => {
+                self.observer
+                    .warn(&format!("{pair} stays as it is: {name} has no Redis database in the backup"));
+                Ok(None)
+            }
+            Some(destination) => Ok(Some(DatasetPair { destination, ..pair })),
+            None if has_data => Err(Error::Failed(format!(
+                "the backup has Redis data of {name}, but the cluster has no Redis database for {new_name}: run `flotilla app \
+                 create {new_name} --adopt` first"
+            ))),
+            None => Ok(None),
+        }
+    }
+
+    /// Says so if the pair would put one application's Redis database back over that of its successor.
+    async fn describe_new_owner(&self, pair: &DatasetPair) -> Result<Option<String>, Error> {
+        let database = &pair.destination.dataset;
+        if pair.kind.name() != REDIS_DATABASE || pair.source.dataset != *database {
+            return Ok(None);
+        }
+        let (before, after) =
+            (ApplicationRecords::read(self.wanted).await?, ApplicationRecords::read(self.current).await?);
+        let owners = before.owner_of_database(database).zip(after.owner_of_database(database));
+        let changed = owners.filter(|(before, after)| before != after);
+        Ok(changed
+            .map(|(before, after)| format!("{pair} has passed from the application {before} to {after}")))
+    }
+
+    /// A backup without bulk spaces may have been taken `--without-files`, so it is no reason to delete any.
+    fn spare_omitted_files(&self, mut pairs: Vec<DatasetPair>) -> Vec<DatasetPair> {
+        let count = pairs.len();
+        if !self.wanted.space_names().iter().any(|space| names_blobs(space)) {
+            pairs.retain(|pair| ![BUCKET, TOPIC].contains(&pair.kind.name()));
+        }
+        if pairs.len() < count {
+            self.observer.warn("the backup includes no files or topics, so the cluster's stay as they are");
+        }
+        pairs
+    }
+}
+
+async fn list_all(kinds: &[Rc<dyn DatasetKind>], view: &dyn DataView) -> Result<Vec<DatasetPair>, Error> {
+    let mut pairs = Vec::new();
+    for kind in kinds {
+        let names = kind.list_datasets(view).await?;
+        pairs.extend(names.into_iter().map(|name| DatasetPair::in_place(kind, whole_dataset(name))));
+    }
+    Ok(pairs)
+}
+
+async fn list_owned(
+    kinds: &[Rc<dyn DatasetKind>],
+    application: &str,
+    view: &dyn DataView,
+) -> Result<Vec<DatasetPair>, Error> {
+    let (records, mut pairs) = (ApplicationRecords::read(view).await?, list_all(kinds, view).await?);
+    pairs.retain(|pair| records.owns_dataset(application, pair.kind.name(), &pair.source.dataset));
+    Ok(pairs)
+}
+
+async fn list_selected(
+    kinds: &[Rc<dyn DatasetKind>],
+    selector: &Selector,
+    view: &dyn DataView,
+) -> Result<Vec<DatasetPair>, Error> {
+    match selector {
+        Selector::Dataset { kind, selection } => {
+            Ok(vec![DatasetPair::in_place(find_kind(kinds, kind)?, selection.clone())])
+        }
+        Selector::Application(name) => list_owned(kinds, name, view).await,
+    }
+}
+
+async fn has_items(
+    kinds: &[Rc<dyn DatasetKind>],
+    selector: &Selector,
+    views: &[&dyn DataView],
+) -> Result<bool, Error> {
+    for view in views {
+        for pair in list_selected(kinds, selector, *view).await? {
+            if has_source_items(&pair, *view).await? {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}
+
+async fn has_source_items(pair: &DatasetPair, view: &dyn DataView) -> Result<bool, Error> {
+    Ok(pair.kind.list_items(view, &pair.source).try_next().await?.is_some())
+}
+
+/// The end of a refusal: the names that are closest to an unknown one.
+async fn suggest_names(
+    kinds: &[Rc<dyn DatasetKind>],
+    selector: &Selector,
+    views: &[&dyn DataView],
+) -> Result<String, Error> {
+    let (Selector::Application(name) | Selector::Dataset { selection: Selection { dataset: name, .. }, .. }) =
+        selector;
+    let mut ranked = BTreeSet::new();
+    for view in views {
+        let names = match selector {
+            Selector::Dataset { kind, .. } => find_kind(kinds, kind)?.list_datasets(*view).await?,
+            Selector::Application(_) => ApplicationRecords::read(*view).await?.names(),
+        };
+        ranked.extend(names.into_iter().map(|other| (strsim::levenshtein(name, &other), other)));
+    }
+    if ranked.first().is_none_or(|(distance, _)| *distance == 0) {
+        return Ok("; `flotilla inspect-backup list` shows what it has".to_owned());
+    }
+    let closest = Vec::from_iter(ranked.iter().take(HINTS_MAX).map(|(_, name)| escape_line(name)));
+    Ok(format!("; the closest names are: {}", closest.join(", ")))
+}
+
+/// Sorts the pairs, and drops each that another includes. Spaces come last, because their keys may refer to files and records.
+fn remove_overlaps(mut pairs: Vec<DatasetPair>) -> Result<Vec<DatasetPair>, Error> {
+    pairs.sort_indirect_by(|one, other| sort_key(one).cmp(&sort_key(other)));
+    let mut disjoint: Vec<DatasetPair> = Vec::new();
+    for pair in pairs {
+        let previous = disjoint.last().filter(|it| {
+            it.kind.name() == pair.kind.name() && it.destination.dataset == pair.destination.dataset
+        });
+        match previous {
+            Some(previous) if previous.source.dataset != pair.source.dataset => {
+                let (one, other) = (&previous.source.dataset, &pair.source.dataset);
+                return Err(Error::Invalid(format!(
+                    "the selection restores both {one} and {other} into {pair}"
+                )));
+            }
+            Some(previous) if previous.destination.items.includes(pair.destination.items.prefix()) => {}
+            _ => disjoint.push(pair),
+        }
+    }
+    Ok(disjoint)
+}
+
+/// A selection sorts right before those that it includes.
+fn sort_key(pair: &DatasetPair) -> (bool, &str, &str, &[u8], u8) {
+    let (kind, Selection { dataset, items }) = (pair.kind.name(), &pair.destination);
+    let narrowness = match items {
+        ItemFilter::All => 0,
+        ItemFilter::Prefix(_) => 1,
+        ItemFilter::Exact(_) => 2,
+    };
+    (kind == SPACE, kind, dataset, items.prefix(), narrowness)
+}

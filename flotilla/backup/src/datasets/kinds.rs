@@ -1,0 +1,33 @@
+//! The kinds of datasets that this build has.
+
+use super::space_kind::SpaceKind;
+use crate::error::Error;
+use service_catalog::all_services;
+use service_host::dataset::DatasetKind;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+pub(super) const SPACE: &str = "space";
+pub(super) const REDIS_DATABASE: &str = "redis-db";
+pub(super) const BUCKET: &str = "bucket";
+pub(super) const TOPIC: &str = "topic";
+
+/// Each kind once, though several services may declare it.
+pub(crate) fn dataset_kinds() -> Vec<Rc<dyn DatasetKind>> {
+    let (services, mut names) = (all_services(), BTreeSet::new());
+    let declared = services.iter().flat_map(|service| service.dataset_kinds());
+    let mut kinds: Vec<Rc<dyn DatasetKind>> =
+        declared.filter(|kind| names.insert(kind.name())).map(Rc::from).collect();
+    kinds.push(Rc::new(SpaceKind::new(kinds.clone())));
+    kinds
+}
+
+pub(super) fn find_kind<'a>(
+    kinds: &'a [Rc<dyn DatasetKind>],
+    name: &str,
+) -> Result<&'a Rc<dyn DatasetKind>, Error> {
+    let found = kinds.iter().find(|kind| kind.name() == name);
+    found.ok_or_else(|| {
+        Error::Invalid(format!("--{name} needs a service that this flotilla is built without"))
+    })
+}

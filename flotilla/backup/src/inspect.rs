@@ -1,0 +1,46 @@
+//! Lists, reads and compares the contents of backups, without a cluster.
+
+use crate::datasets::backup_view::BackupView;
+use crate::datasets::compare::{CompareOptions, Comparison, ItemCount, compare_datasets};
+use crate::datasets::expansion::{DatasetPair, find_datasets, require_items};
+use crate::datasets::selector::SelectorSet;
+use crate::error::Error;
+use futures_util::TryStreamExt;
+use service_host::dataset::{DataView, Item, ItemClass};
+
+/// The selected datasets, in order. It refuses an empty selection.
+pub async fn list_datasets(view: &BackupView, selectors: &SelectorSet) -> Result<Vec<DatasetPair>, Error> {
+    require_items(selectors, &[view]).await?;
+    find_datasets(selectors, &[view]).await
+}
+
+/// Counts a dataset's items, without its metadata.
+pub async fn count_contents(view: &BackupView, dataset: &DatasetPair) -> Result<ItemCount, Error> {
+    let (mut items, mut count) = (dataset.kind.list_items(view, &dataset.source), ItemCount::default());
+    while let Some(item) = items.try_next().await? {
+        if item.class == ItemClass::Contents {
+            count.add_item(&item);
+        }
+    }
+    Ok(count)
+}
+
+/// The item that a selection of one key or file names.
+pub async fn find_item(view: &BackupView, selectors: &SelectorSet) -> Result<(DatasetPair, Item), Error> {
+    let missing = || Error::Missing(format!("the backup has nothing for {selectors}"));
+    let dataset = list_datasets(view, selectors).await?.pop().ok_or_else(missing)?;
+    let item = dataset.kind.list_items(view, &dataset.source).try_next().await?.ok_or_else(missing)?;
+    Ok((dataset, item))
+}
+
+/// What was created, changed and deleted between two backups. It refuses a selection that is empty in both.
+pub async fn compare_backups(
+    from: &BackupView,
+    to: &BackupView,
+    selectors: &SelectorSet,
+) -> Result<Comparison, Error> {
+    let views: [&dyn DataView; 2] = [from, to];
+    require_items(selectors, &views).await?;
+    let options = CompareOptions { deletes: true, ..CompareOptions::default() };
+    compare_datasets(find_datasets(selectors, &views).await?, to, from, options).await
+}
