@@ -9,6 +9,7 @@ mod memory;
 mod protection;
 mod quotas;
 mod races;
+mod restores;
 mod uploads;
 mod versions;
 

@@ -38,8 +38,9 @@ mod versions;
 pub mod wire;
 
 use service_cli::CliCommand;
+use service_host::dataset::DatasetKind;
 use service_host::{CustomSetting, DataKind, Host, Parts, Service, Task};
-use service_objects::{FileData, Objects};
+use service_objects::{BucketKind, FileData, Objects};
 
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {
@@ -71,6 +72,10 @@ impl Service for Files {
 
     fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
         vec![Box::new(FileData::with_expiring_bucket(wire::TRANSFERS_BUCKET))]
+    }
+
+    fn dataset_kinds(&self) -> Vec<Box<dyn DatasetKind>> {
+        vec![Box::new(BucketKind::with_expiring_bucket(wire::TRANSFERS_BUCKET))]
     }
 
     fn parts(&self, host: &Host) -> Parts {

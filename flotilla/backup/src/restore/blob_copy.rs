@@ -13,6 +13,7 @@ use service_host::RestoreTarget;
 use service_host::chunks::{self, Blob, BlobRecordClient, CHUNK_BYTES};
 use service_host::dataset::{DataView, DatasetWriter};
 use std::cell::RefCell;
+use std::rc::{Rc, Weak};
 use tokio::sync::{Mutex, OnceCell, Semaphore, SemaphorePermit};
 
 /// Serves all calls of [`DatasetWriter::copy_blob`] in one run, and bounds their memory together.
@@ -24,8 +25,9 @@ pub(crate) struct BlobCopier<'a> {
     chunk_client: OnceCell<ChunkClient>,
     blobs_in_flight: Semaphore,
     bytes_in_flight: Semaphore,
-    /// The copies that have all their chunks, oldest first. Only the holder of `commit_lock` removes any.
-    uncommitted: RefCell<Vec<Blob>>,
+    /// The copies that have all their chunks, oldest first. Only the holder of `commit_lock` removes any. Weak, because
+    /// a cancelled call may have committed its copy, and a second commit would fail the whole batch.
+    uncommitted: RefCell<Vec<Weak<Blob>>>,
     commit_lock: Mutex<()>,
 }
 
@@ -93,9 +95,11 @@ impl<'a> BlobCopier<'a> {
 
     /// Fenced transactions contend for one key, so all copies that are ready share one.
     async fn commit(&self, target: &RestoreTarget, copy: Blob) -> Result<(), Error> {
-        self.uncommitted.borrow_mut().push(copy);
+        let waiting = Rc::new(copy);
+        self.uncommitted.borrow_mut().push(Rc::downgrade(&waiting));
         let _committing = self.commit_lock.lock().await;
-        let batch = self.uncommitted.borrow().clone();
+        let queued = self.uncommitted.borrow().clone();
+        let batch = Vec::from_iter(queued.iter().filter_map(Weak::upgrade).map(|blob| *blob));
         if !batch.contains(&copy) {
             return Ok(());
         }
@@ -104,7 +108,7 @@ impl<'a> BlobCopier<'a> {
         if !target.fenced(transaction).commit().await.map_err(IntoError::into_error)?.held {
             return Err(expired_copy_error());
         }
-        self.uncommitted.borrow_mut().drain(..batch.len());
+        self.uncommitted.borrow_mut().drain(..queued.len());
         Ok(())
     }
 }

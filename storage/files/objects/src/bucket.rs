@@ -14,7 +14,7 @@ use crate::record::{self, BucketRecord};
 use crate::{
     BUCKET_ATTRIBUTE_BYTES_MAX, Error, ListRequest, ObjectPath, Objects, UploadId, check_bucket_name, keys,
 };
-use client::{Range, WritePrecondition};
+use client::{Client, Range, WritePrecondition};
 use proto::{Code, FormatLevel};
 use std::collections::BTreeMap;
 
@@ -203,7 +203,7 @@ impl Objects {
         let mut backoff = Backoff::new(self);
         let uploads = loop {
             let Stored { record, guard } = self.load_bucket(name).await?;
-            self.check_empty(name).await?;
+            check_empty(&self.client, name).await?;
             // Listed before the deletion: afterwards they could belong to a new bucket of this name.
             let uploads = self.list_all_uploads(name).await?;
             let marked = BucketRecord { is_deleting: true, ..record };
@@ -215,7 +215,7 @@ impl Objects {
                 && record.created_ms == marked.created_ms
             {
                 // A mark that stays behind is harmless: the next put removes it.
-                self.check_empty(name).await?;
+                check_empty(&self.client, name).await?;
                 match self.client.delete_if(keys::bucket(name), mark).await {
                     Ok(_) => break uploads,
                     Err(client::Error::VersionMismatch { .. } | client::Error::NotFound) => {}
@@ -294,15 +294,14 @@ impl Objects {
             Err(error) => Err(error.into()),
         }
     }
+}
 
-    async fn check_empty(&self, name: &str) -> Result<(), Error> {
-        // In this order, because a deletion turns an unversioned object into a version.
-        for table in [keys::OBJECTS, keys::VERSIONS] {
-            if !self.client.scan(Range::prefix(keys::in_bucket(table, name, ""))).collect(1).await?.is_empty()
-            {
-                return Err(Error::BucketNotEmpty);
-            }
+pub(crate) async fn check_empty(client: &Client, name: &str) -> Result<(), Error> {
+    // In this order, because a deletion turns an unversioned object into a version.
+    for table in [keys::OBJECTS, keys::VERSIONS] {
+        if !client.scan(Range::prefix(keys::in_bucket(table, name, ""))).collect(1).await?.is_empty() {
+            return Err(Error::BucketNotEmpty);
         }
-        Ok(())
     }
+    Ok(())
 }

@@ -6,7 +6,7 @@
 use crate::{Error, ObjectPath, Objects, SPACE, keys, record};
 use bincode::BorrowDecode;
 use chunks::Blob;
-use client::{Transaction, Value, WritePrecondition};
+use client::{Client, Transaction, Value, WritePrecondition};
 use common::backoff;
 use proto::{Code, FailureOutcome};
 use std::time::Duration;
@@ -27,13 +27,19 @@ pub(crate) struct Stored<R> {
 
 /// Random, growing pauses between the attempts of one change.
 pub(crate) struct Backoff<'a> {
-    objects: &'a Objects,
+    /// The source of randomness.
+    objects: Option<&'a Objects>,
     /// Set by the first conflict.
     deadline: Option<Instant>,
     delays: backoff::Backoff,
 }
 
 impl<R: for<'a> BorrowDecode<'a, ()>> Stored<R> {
+    pub(crate) async fn load(client: &Client, key: &[u8]) -> Result<Option<Self>, Error> {
+        let Some(value) = client.get(key).await? else { return Ok(None) };
+        Ok(Some(Self { record: record::decode(&value.bytes)?, guard: Value::unchanged(Some(&value)) }))
+    }
+
     pub(crate) fn from_entry(entry: &client::Record) -> Result<Self, Error> {
         Ok(Self { record: record::decode(&entry.value)?, guard: guard_of_entry(entry) })
     }
@@ -50,7 +56,16 @@ pub(crate) fn guard_of_entry(entry: &client::Record) -> WritePrecondition {
 
 impl<'a> Backoff<'a> {
     pub(crate) fn new(objects: &'a Objects) -> Self {
-        Self { objects, deadline: None, delays: backoff::Backoff::new(Duration::from_millis(4), BACKOFF_MAX) }
+        Self { objects: Some(objects), ..Self::without_jitter() }
+    }
+
+    /// For a restore, of which only one runs at a time.
+    pub(crate) fn without_jitter() -> Self {
+        Self {
+            objects: None,
+            deadline: None,
+            delays: backoff::Backoff::new(Duration::from_millis(4), BACKOFF_MAX),
+        }
     }
 
     /// Waits before the next attempt, or fails if the change has taken too long.
@@ -60,7 +75,7 @@ impl<'a> Backoff<'a> {
                 "other writers kept changing the file, or its data expired before the commit; send it again";
             return Err(proto::Error::new(Code::Contended, why).into());
         }
-        tokio::time::sleep(self.delays.next_delay().mul_f64(self.objects.random())).await;
+        tokio::time::sleep(self.delays.next_delay().mul_f64(self.objects.map_or(1.0, Objects::random))).await;
         Ok(())
     }
 }
@@ -70,8 +85,7 @@ impl Objects {
         &self,
         key: &[u8],
     ) -> Result<Option<Stored<R>>, Error> {
-        let Some(value) = self.client.get(key).await? else { return Ok(None) };
-        Ok(Some(Stored { record: record::decode(&value.bytes)?, guard: Value::unchanged(Some(&value)) }))
+        Stored::load(&self.client, key).await
     }
 
     /// Adds a put to `transaction` and commits it; returns whether its conditions held. If the reply is lost, finding `value`

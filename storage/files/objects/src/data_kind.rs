@@ -198,7 +198,7 @@ async fn find_missing_buckets(client: &Client) -> Result<BTreeSet<String>, clien
     Ok(missing)
 }
 
-fn into_store_error(error: Error) -> proto::Error {
+pub(crate) fn into_store_error(error: Error) -> proto::Error {
     match error {
         Error::Store(error) => error,
         other => proto::Error::new(Code::BadRequest, other.to_string()),

@@ -91,12 +91,12 @@ impl Objects {
         match unversioned {
             Some(object) if is_null => released.extend(object.content.blobs()),
             Some(object) => {
-                let position = self.advance(&mut head, true, now_ms);
+                let position = head.advance(true, now_ms, self.random());
                 transaction = put_version(transaction, path, position, &mut object.clone());
             }
             None => {}
         }
-        let position = self.advance(&mut head, is_null, now_ms);
+        let position = head.advance(is_null, now_ms, self.random());
         let transaction = transaction.put(keys::history_head(path), proto::encode(&head));
         Ok((self.add_blob_release(transaction, path, released).await?, position))
     }
@@ -197,15 +197,18 @@ impl Objects {
         let range = Range { after, page_records: 1, ..Range::prefix(keys::history(path)) };
         self.client.scan(range).collect(1).await?.first().map(StoredVersion::from_entry).transpose()
     }
+}
 
-    fn advance(&self, head: &mut HistoryHead, is_null: bool, now_ms: u64) -> VersionPosition {
-        let step = 1 + (self.random::<u64>() >> (u64::BITS - RANDOM_BITS));
-        // The limit leaves room for further versions after a clock that was centuries ahead.
-        head.latest = head.latest.max(now_ms.min(u64::MAX >> (RANDOM_BITS + 1)) << RANDOM_BITS) + step;
+impl HistoryHead {
+    /// The position of a new latest version.
+    pub(crate) fn advance(&mut self, is_null: bool, now_ms: u64, random: u64) -> VersionPosition {
+        let step = 1 + (random >> (u64::BITS - RANDOM_BITS));
+        // The limit leaves room for further versions after a clock that was centuries aself.
+        self.latest = self.latest.max(now_ms.min(u64::MAX >> (RANDOM_BITS + 1)) << RANDOM_BITS) + step;
         if is_null {
-            head.null = Some(head.latest);
+            self.null = Some(self.latest);
         }
-        VersionPosition { sequence: head.latest, is_null }
+        VersionPosition { sequence: self.latest, is_null }
     }
 }
 

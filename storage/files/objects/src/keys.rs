@@ -26,6 +26,7 @@ pub(crate) const VERSIONS: &str = "v/";
 const HISTORY_HEADS: &str = "h/";
 pub(crate) const UPLOAD_INDEX: &str = "i/";
 pub(crate) const UPLOADS: &str = "u/";
+pub(crate) const PUBLIC_FOLDERS: &str = "web/";
 const UPLOAD_DATA: &str = "d/";
 
 /// The polynomial of CRC-32, with its bits reversed.
@@ -78,8 +79,13 @@ pub(crate) fn parse_version(key: &[u8]) -> Option<ObjectPath> {
 /// The key, prefix or cursor for `name` in a table such as [`OBJECTS`]. `{`, `|` and `}` are neighbours in ASCII, so
 /// writing them as `|1`, `|2` and `|3` keeps the order of names.
 pub(crate) fn in_bucket(table: &str, bucket: &str, name: &str) -> Vec<u8> {
+    prefix_in_bucket(table, bucket, clip(name))
+}
+
+/// As [`in_bucket`], for a prefix that may end within a character.
+pub(crate) fn prefix_in_bucket(table: &str, bucket: &str, prefix: &[u8]) -> Vec<u8> {
     let mut key = [table.as_bytes(), clip(bucket), b"/"].concat();
-    for &byte in clip(name) {
+    for &byte in prefix {
         match byte {
             b'{'..=b'}' => key.extend([b'|', byte - b'{' + b'1']),
             _ => key.push(byte),

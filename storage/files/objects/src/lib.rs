@@ -52,6 +52,7 @@ mod bucket;
 mod commit;
 mod completion;
 mod data_kind;
+mod dataset;
 mod deletion;
 mod digest;
 mod error;
@@ -88,6 +89,8 @@ mod write;
 
 pub use bucket::Bucket;
 pub use data_kind::FileData;
+#[doc(hidden)]
+pub use dataset::BucketKind;
 pub use deletion::DeletionOutcome;
 pub use digest::Hashes;
 pub use error::Error;

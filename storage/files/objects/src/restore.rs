@@ -24,12 +24,8 @@ impl FileRestorePlan {
             *value = proto::encode(&record);
         } else if key.starts_with(keys::BUCKETS.as_bytes()) {
             let mut record: BucketRecord = record::decode(value)?;
-            if let Some(rules) = record.attributes.get_mut(LIFECYCLE) {
-                let mut lifecycle: Lifecycle = record::decode(rules)?;
-                lifecycle.clock.shift(gap);
-                *rules = proto::encode(&lifecycle);
-                *value = proto::encode(&record);
-            }
+            shift_lifecycle(&mut record, gap)?;
+            *value = proto::encode(&record);
         } else if keys::parse_object(key).is_some_and(|path| Some(path.bucket()) == self.expiring_bucket) {
             let mut record: ObjectRecord = record::decode(value)?;
             record.info.modified_ms = gap.shift_unix_ms(record.info.modified_ms);
@@ -39,9 +35,24 @@ impl FileRestorePlan {
     }
 }
 
+/// Keeps the bucket's lifecycle rules from counting `gap` towards any age.
+pub(crate) fn shift_lifecycle(bucket: &mut BucketRecord, gap: &RestoreGap) -> Result<(), crate::Error> {
+    if let Some(rules) = bucket.attributes.get_mut(LIFECYCLE) {
+        let mut lifecycle: Lifecycle = record::decode(rules)?;
+        lifecycle.clock.shift(gap);
+        *rules = proto::encode(&lifecycle);
+    }
+    Ok(())
+}
+
 fn describe_rules(bucket: &str, value: &[u8]) -> Option<String> {
     let record: BucketRecord = record::decode(value).ok()?;
     record.attributes.contains_key(LIFECYCLE).then(|| format!("the bucket {bucket}"))
+}
+
+/// Whether a node below [`CONFIGURATION_LEVEL`] would misread this key.
+pub(crate) fn needs_configuration_level(key: &[u8], value: &[u8]) -> bool {
+    names_version(key, value) || is_configured_bucket(key, value) || has_acl(key, value)
 }
 
 fn is_configured_bucket(key: &[u8], value: &[u8]) -> bool {
@@ -96,10 +107,7 @@ impl RestorePlan for FileRestorePlan {
     }
 
     fn collect(&mut self, space: &str, is_restored: bool, key: &[u8], value: &[u8]) {
-        if is_restored
-            && space == SPACE
-            && (names_version(key, value) || is_configured_bucket(key, value) || has_acl(key, value))
-        {
+        if is_restored && space == SPACE && needs_configuration_level(key, value) {
             self.level = CONFIGURATION_LEVEL;
         }
     }

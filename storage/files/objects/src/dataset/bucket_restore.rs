@@ -1,0 +1,148 @@
+//! Creates, changes and deletes the bucket that a restore writes to, by the protocol of `bucket.rs`.
+
+use super::items::has_any;
+use super::settings::{read_bucket, rename_in_policy};
+use crate::bucket::check_empty;
+use crate::commit::{Backoff, Stored};
+use crate::record::{self, BucketRecord, UploadIndexRecord, UploadRecord, UploadState};
+use crate::restore::shift_lifecycle;
+use crate::{Bucket, Error, SPACE, keys};
+use client::{Client, Range, Transaction};
+use proto::Code;
+use service_host::RestoreTarget;
+use service_host::dataset::DatasetRestore;
+use std::collections::BTreeMap;
+
+/// The destination bucket of a restore.
+pub(super) struct BucketRestore<'a> {
+    /// In [`SPACE`].
+    pub(super) client: Client,
+    target: &'a RestoreTarget,
+    name: &'a str,
+    key: Vec<u8>,
+    /// The backup's record, adapted to this name and time.
+    wanted: Option<BucketRecord>,
+    /// Whether the backup has selected files, but has lost the record.
+    has_orphans: bool,
+}
+
+impl<'a> BucketRestore<'a> {
+    pub(super) async fn read(restore: &DatasetRestore<'a>, target: &'a RestoreTarget) -> Result<Self, Error> {
+        let (backup, source, name) = (restore.backup, restore.source, restore.destination.dataset.as_str());
+        let mut wanted = read_bucket(backup, &source.dataset).await?;
+        if let Some(bucket) = &mut wanted {
+            rename_in_policy(bucket, &source.dataset, name)?;
+            shift_lifecycle(bucket, &target.gap)?;
+        }
+        let has_orphans = wanted.is_none()
+            && (has_any(backup, keys::OBJECTS, source).await?
+                || has_any(backup, keys::VERSIONS, source).await?);
+        Ok(Self {
+            client: target.client.space(SPACE),
+            target,
+            name,
+            key: keys::bucket(name),
+            wanted,
+            has_orphans,
+        })
+    }
+
+    pub(super) fn is_in_backup(&self) -> bool {
+        self.wanted.is_some() || self.has_orphans
+    }
+
+    pub(super) async fn is_versioned(&self) -> Result<bool, Error> {
+        Ok(self
+            .load()
+            .await?
+            .is_some_and(|bucket| Bucket::new(self.name, bucket.record).versioning().is_some()))
+    }
+
+    /// Creates the bucket or cancels its deletion, if the backup has it. It must also follow each write of files.
+    pub(super) async fn ensure_exists(&self) -> Result<(), Error> {
+        if self.is_in_backup() { self.upsert(&|_| {}).await } else { Ok(()) }
+    }
+
+    /// Sets the backup's attributes, and removes all others if `replaces`.
+    pub(super) async fn write_settings(&self, replaces: bool) -> Result<(), Error> {
+        let Some(wanted) = &self.wanted else { return Ok(()) };
+        self.upsert(&|bucket| {
+            if replaces {
+                bucket.attributes.clear();
+            }
+            bucket.attributes.extend(wanted.attributes.clone());
+        })
+        .await
+    }
+
+    /// Deletes the bucket, or fails with [`Error::BucketNotEmpty`].
+    pub(super) async fn delete(&self) -> Result<(), Error> {
+        let mut backoff = Backoff::without_jitter();
+        while let Some(Stored { record, guard }) = self.load().await? {
+            check_empty(&self.client, self.name).await?;
+            let transaction = self.client.transaction().when(&self.key, guard);
+            if !record.is_deleting {
+                let marked = BucketRecord { is_deleting: true, ..record };
+                self.commit(transaction.put(&self.key, proto::encode(&marked))).await?;
+            } else if self.abort_uploads().await? && self.commit(transaction.delete(&self.key)).await? {
+                break;
+            }
+            backoff.wait().await?;
+        }
+        Ok(())
+    }
+
+    /// Commits with the restore's fence; returns whether the transaction's own conditions held.
+    pub(super) async fn commit(&self, transaction: Transaction) -> Result<bool, Error> {
+        let held = self.target.fenced(transaction).commit().await?.held;
+        if !held && !self.target.fenced(self.client.transaction().get(&self.key)).commit().await?.held {
+            return Err(
+                proto::Error::new(Code::Contended, "another `flotilla restore` has taken over").into()
+            );
+        }
+        Ok(held)
+    }
+
+    async fn load(&self) -> Result<Option<Stored<BucketRecord>>, Error> {
+        Stored::load(&self.client, &self.key).await
+    }
+
+    async fn upsert(&self, change: &dyn Fn(&mut BucketRecord)) -> Result<(), Error> {
+        let created_ms = self.target.gap.unix_ms.end;
+        let plain = BucketRecord { created_ms, is_deleting: false, attributes: BTreeMap::new() };
+        let mut backoff = Backoff::without_jitter();
+        loop {
+            let stored = self.load().await?;
+            let existing = stored.as_ref().map(|stored| &stored.record);
+            let mut bucket = existing.or(self.wanted.as_ref()).unwrap_or(&plain).clone();
+            bucket.is_deleting = false;
+            change(&mut bucket);
+            let transaction = self.client.transaction().when(&self.key, Stored::guard_of(stored.as_ref()));
+            if existing == Some(&bucket)
+                || self.commit(transaction.put(&self.key, proto::encode(&bucket))).await?
+            {
+                return Ok(());
+            }
+            backoff.wait().await?;
+        }
+    }
+
+    /// Returns false if an upload has changed meanwhile. The nodes' sweepers release the parts.
+    async fn abort_uploads(&self) -> Result<bool, Error> {
+        let mut scan = self.client.scan(Range::prefix(keys::in_bucket(keys::UPLOAD_INDEX, self.name, "")));
+        let mut are_all_aborted = true;
+        while let Some(page) = scan.next_page().await? {
+            for entry in &page.records {
+                let key = keys::upload(record::decode::<UploadIndexRecord>(&entry.value)?.id);
+                if let Some(upload) = Stored::<UploadRecord>::load(&self.client, &key).await?
+                    && upload.record.state == UploadState::Open
+                {
+                    let transaction = self.client.transaction().when(&key, upload.guard).delete(&entry.key);
+                    let aborted = UploadRecord { state: UploadState::Aborted, ..upload.record };
+                    are_all_aborted &= self.commit(transaction.put(&key, proto::encode(&aborted))).await?;
+                }
+            }
+        }
+        Ok(are_all_aborted)
+    }
+}

@@ -1,0 +1,183 @@
+//! What the restore of a bucket refuses or warns of before it writes.
+
+use super::items::{LatestRecords, has_any, is_file, item_path, refusal, scan_table};
+use super::settings::{POLICY, read_bucket, rename_in_policy};
+use crate::bucket::{CONFIGURATION_LEVEL, LIFECYCLE, QUOTA};
+use crate::lifecycle::ExpiryCandidate;
+use crate::record::BucketRecord;
+use crate::restore::needs_configuration_level;
+use crate::{Bucket, Error, Lifecycle, SPACE, check_bucket_name, keys};
+use futures_util::TryStreamExt;
+use proto::FormatLevel;
+use service_host::dataset::{DatasetRestore, ItemFilter};
+
+/// Returns the warnings.
+pub(super) async fn check_restore(restore: &DatasetRestore<'_>) -> Result<Vec<String>, Error> {
+    let (source, name) = (restore.source, restore.destination.dataset.as_str());
+    check_bucket_name(name).map_err(|error| refusal(format!("{error}: {name}")))?;
+    let mut warnings = check_public_folders(restore).await?;
+    if !check_names(restore).await? {
+        return Ok(warnings);
+    }
+    let (existing, is_whole) = (read_bucket(restore.cluster, name).await?, source.items == ItemFilter::All);
+    let mut restored =
+        read_bucket(restore.backup, &source.dataset).await?.filter(|_| is_whole || existing.is_none());
+    if let Some(bucket) = &mut restored {
+        rename_in_policy(bucket, &source.dataset, name)?;
+    }
+    if !is_level_sufficient(restore, restored.as_ref()).await? {
+        return Err(refusal(format!(
+            "this cluster cannot store the bucket {name} before `flotilla upgrade finish`"
+        )));
+    }
+    match (existing.map(|record| Bucket::new(name, record)), restored) {
+        (Some(existing), None) => warnings.extend(check_kept_settings(restore, &existing).await?),
+        (Some(existing), Some(restored)) => {
+            warnings.extend(check_changed_settings(restore, &existing, restored).await?)
+        }
+        (None, None) => warnings.push(format!(
+            "the backup lacks the settings of the bucket {name}, so it is created without any"
+        )),
+        (None, Some(_)) if is_whole => {}
+        (None, Some(_)) => warnings
+            .push(format!("the bucket {name} is missing, so it is created with the backup's settings")),
+    }
+    if has_any(restore.backup, keys::UPLOAD_INDEX, source).await? {
+        warnings.push(format!(
+            "the backup's unfinished uploads to the bucket {} are not restored",
+            source.dataset
+        ));
+    }
+    Ok(warnings)
+}
+
+/// A restore does not bring back the permission to show a folder as a site, because any publisher could use it.
+async fn check_public_folders(restore: &DatasetRestore<'_>) -> Result<Vec<String>, Error> {
+    if restore.source != restore.destination || restore.source.items != ItemFilter::All {
+        return Ok(Vec::new());
+    }
+    let (prefix, mut warnings) = (format!("files://{}/", restore.source.dataset), Vec::new());
+    let mut folders = restore.backup.scan(SPACE, keys::PUBLIC_FOLDERS.as_bytes());
+    while let Some(folder) = folders.try_next().await? {
+        if folder.value.starts_with(prefix.as_bytes())
+            && restore.cluster.get(SPACE, &folder.key).await?.is_none()
+        {
+            warnings
+                .push(format!("no site shows {} until it is published again", folder.value.escape_ascii()));
+        }
+    }
+    Ok(warnings)
+}
+
+/// A new name may be invalid. Returns whether anything is created or changed.
+async fn check_names(restore: &DatasetRestore<'_>) -> Result<bool, Error> {
+    let (mut changes, mut writes) = (restore.changes.read_changes(), false);
+    while let Some(change) = changes.try_next().await? {
+        if is_file(&change) {
+            item_path(&restore.destination.dataset, &change.name)?;
+        }
+        writes |= change.wanted.is_some();
+    }
+    Ok(writes)
+}
+
+async fn is_level_sufficient(
+    restore: &DatasetRestore<'_>,
+    restored: Option<&BucketRecord>,
+) -> Result<bool, Error> {
+    if restore.level >= CONFIGURATION_LEVEL {
+        return Ok(true);
+    }
+    for table in [keys::VERSIONS, keys::OBJECTS] {
+        let mut records = scan_table(restore.backup, table, restore.source);
+        while let Some(record) = records.try_next().await? {
+            if needs_configuration_level(&record.key, &record.value) {
+                return Ok(false);
+            }
+        }
+    }
+    let key = keys::bucket(&restore.destination.dataset);
+    Ok(restore.level >= FormatLevel::CHUNKS
+        && restored.is_none_or(|bucket| !needs_configuration_level(&key, &proto::encode(bucket))))
+}
+
+async fn check_kept_settings(restore: &DatasetRestore<'_>, bucket: &Bucket) -> Result<Vec<String>, Error> {
+    let (name, mut warnings) = (&bucket.name, check_kept_rules(restore, bucket).await?);
+    if bucket.versioning().is_none() && has_any(restore.backup, keys::VERSIONS, restore.source).await? {
+        warnings
+            .push(format!("the bucket {name} has no versioning, but the restored files keep their versions"));
+    }
+    if bucket.attributes.contains_key(QUOTA) {
+        warnings.push(format!(
+            "a restore may exceed the quota of the bucket {name}, which then refuses new files"
+        ));
+    }
+    Ok(warnings)
+}
+
+async fn check_changed_settings(
+    restore: &DatasetRestore<'_>,
+    existing: &Bucket,
+    restored: BucketRecord,
+) -> Result<Vec<String>, Error> {
+    let (name, restored) = (&existing.name, Bucket::new(&existing.name, restored));
+    let mut warnings = Vec::new();
+    for attribute in ["acl", POLICY] {
+        if restored
+            .attributes
+            .get(attribute)
+            .is_some_and(|value| existing.attributes.get(attribute) != Some(value))
+        {
+            warnings.push(format!(
+                "the bucket {name} gets the backup's {attribute}, which may make files public"
+            ));
+        }
+    }
+    if restore.replaces {
+        return Ok(warnings);
+    }
+    if !restored.attributes.contains_key(LIFECYCLE) {
+        warnings.extend(check_kept_rules(restore, existing).await?);
+    } else if restored.lifecycle()?.as_ref().map(Lifecycle::rules)
+        != existing.lifecycle()?.as_ref().map(Lifecycle::rules)
+    {
+        warnings.push(format!("the bucket {name} gets the backup's lifecycle rules, which also delete files that the backup lacks"));
+    }
+    Ok(warnings)
+}
+
+/// Rules that stay may be the ones that deleted the files.
+async fn check_kept_rules(restore: &DatasetRestore<'_>, bucket: &Bucket) -> Result<Vec<String>, Error> {
+    let Some(lifecycle) = bucket.lifecycle()? else { return Ok(Vec::new()) };
+    let (name, mut warnings) = (&bucket.name, Vec::new());
+    let due = count_due_files(restore, &lifecycle).await?;
+    if due > 0 {
+        warnings.push(format!(
+            "the lifecycle rules of the bucket {name} will delete {due} of the restored files at once: change the rules, or pass \
+             --as with a name that they do not cover"
+        ));
+    }
+    if lifecycle.rules().iter().any(|rule| rule.is_enabled && rule.noncurrent_days.is_some())
+        && has_any(restore.backup, keys::VERSIONS, restore.source).await?
+    {
+        warnings.push(format!(
+            "the lifecycle rules of the bucket {name} may delete restored noncurrent versions at once"
+        ));
+    }
+    Ok(warnings)
+}
+
+async fn count_due_files(restore: &DatasetRestore<'_>, lifecycle: &Lifecycle) -> Result<u64, Error> {
+    let (mut changes, mut due, now_ms) = (restore.changes.read_changes(), 0, restore.cluster.time().unix_ms);
+    while let Some(change) = changes.try_next().await? {
+        let Some(wanted) = change.wanted.as_ref().filter(|_| is_file(&change)) else { continue };
+        let latest =
+            LatestRecords::read(restore.backup, &item_path(&restore.source.dataset, &wanted.name)?).await?;
+        if let Some(object) = latest.current() {
+            let key = String::from_utf8_lossy(&change.name);
+            let candidate = ExpiryCandidate::new(&key, Some(object), object.info.modified_ms);
+            due += u64::from(lifecycle.is_due(candidate, now_ms, |rule| rule.expiration));
+        }
+    }
+    Ok(due)
+}
