@@ -1,0 +1,3 @@
+//! Restore points, and restores of parts into a running cluster.
+
+mod files;
