@@ -21,6 +21,13 @@ type HistoryPage = OnceCell<Vec<Arc<RoomEvent>>>;
 /// The number before a page's first event, and that of the room's last event.
 type PageKey = (u64, Option<u64>);
 
+/// How often a restore has shortened a room's log, and the last event that the latest has left.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LogRewind {
+    count: u64,
+    pub(crate) last_number: u64,
+}
+
 /// A room's recent events.
 #[derive(Debug)]
 pub(crate) struct RoomEventCache {
@@ -28,6 +35,7 @@ pub(crate) struct RoomEventCache {
     events: Mutex<VecDeque<Arc<RoomEvent>>>,
     /// The number of the last event; `None` until it is known.
     watch_last_number: watch::Sender<Option<u64>>,
+    last_rewind: Mutex<LogRewind>,
     /// The pages that sessions are reading or sending.
     pages: Mutex<BTreeMap<PageKey, Weak<HistoryPage>>>,
     /// The members as a JSON array, and the count of presence changes that they include.
@@ -43,6 +51,7 @@ impl RoomEventCache {
             room: room.to_owned(),
             events: Mutex::default(),
             watch_last_number: watch::Sender::new(None),
+            last_rewind: Mutex::default(),
             pages: Mutex::default(),
             members: Mutex::default(),
             _permit: permit,
@@ -88,6 +97,20 @@ impl RoomEventCache {
         page
     }
 
+    pub(crate) fn last_rewind(&self) -> LogRewind {
+        *self.last_rewind.lock()
+    }
+
+    /// Forgets all events, because a restore has removed those after `last_number`. New ones reuse their numbers.
+    pub(crate) fn rewind(&self, last_number: u64) {
+        self.events.lock().clear();
+        self.pages.lock().clear();
+        let count = self.last_rewind().count + 1;
+        self.watch_last_number.send_modify(|last| {
+            (*last, *self.last_rewind.lock()) = (Some(last_number), LogRewind { count, last_number });
+        });
+    }
+
     /// Appends new events. `last` is the number of the room's last event, even if there are no new ones.
     pub(crate) fn append_events(&self, new: Vec<RoomEvent>, last: u64, quota: &SubscriptionQuota) {
         {
@@ -125,6 +148,19 @@ mod tests {
         let _others = quota.admit(Right::Write, 9 << 20, 0).unwrap();
         cache.append_events(vec![event(51)], 51, &quota);
         assert!(cache.event_after(49).is_none() && cache.event_after(50).is_some());
+    }
+
+    /// After a restore, a reused number stands for the new event.
+    #[test]
+    fn a_rewind_forgets_undone_events() {
+        let quota = SubscriptionQuota::default();
+        let cache = RoomEventCache::new("a", quota.admit(Right::Write, 0, 0).unwrap());
+        let event = |number, time| RoomEvent { number, time, ..RoomEvent::default() };
+        cache.append_events(vec![event(1, 10), event(2, 20)], 2, &quota);
+        cache.rewind(0);
+        cache.append_events(vec![event(1, 30)], 1, &quota);
+        assert_eq!([0, 1].map(|number| cache.event_after(number).map(|it| it.time)), [Some(30), None]);
+        assert_ne!(cache.last_rewind(), LogRewind::default());
     }
 
     /// Sessions at the same position share a page until the room changes, and the cache keeps no page alive.

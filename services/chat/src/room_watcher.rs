@@ -1,5 +1,6 @@
 //! Watches a room for new events while it has members at this node.
 
+use crate::event::RoomEvent;
 use crate::feed::{CACHED_BYTES_MIN, RoomEventCache};
 use crate::rooms::RoomStore;
 use service_host::{Problem, Right};
@@ -32,6 +33,22 @@ impl RoomStore {
     }
 }
 
+/// The events after `known`. A log that has changed and has none may have been shortened by a restore.
+async fn read_change(
+    rooms: &RoomStore,
+    feed: &RoomEventCache,
+    known: u64,
+) -> Result<Vec<RoomEvent>, Problem> {
+    let new = rooms.events_after(&feed.room, known).await?;
+    if new.is_empty() {
+        let last = rooms.last_events(&feed.room, None, 1).await?.last().map_or(0, |event| event.number);
+        if last < known {
+            feed.rewind(last);
+        }
+    }
+    Ok(new)
+}
+
 /// Fills a room's feed until the last local member drops it.
 async fn watch_room(rooms: Weak<RoomStore>, feed: Weak<RoomEventCache>) {
     let Some(mut changes) =
@@ -39,11 +56,13 @@ async fn watch_room(rooms: Weak<RoomStore>, feed: Weak<RoomEventCache>) {
     else {
         return;
     };
+    let mut was_woken = false;
     loop {
         let Some((rooms, feed)) = rooms.upgrade().zip(feed.upgrade()) else { return };
         let mut feed_last = feed.watch_last_number();
         let known = *feed_last.borrow();
         let new = match known {
+            Some(last) if was_woken => read_change(&rooms, &feed, last).await,
             Some(last) => rooms.events_after(&feed.room, last).await,
             // Clients read older events on demand.
             None => rooms.last_events(&feed.room, None, 50).await,
@@ -52,12 +71,13 @@ async fn watch_room(rooms: Weak<RoomStore>, feed: Weak<RoomEventCache>) {
             Ok(new) if new.is_empty() && known.is_some() => {
                 drop((rooms, feed));
                 tokio::select! {
-                    () = changes.next() => {}
+                    () = changes.next() => was_woken = true,
                     // Only this task sends there: the feed was dropped.
                     Err(_) = feed_last.changed() => return,
                 }
             }
             Ok(new) => {
+                was_woken = false;
                 let last = new.last().map_or(known.unwrap_or_default(), |event| event.number);
                 feed.append_events(new, last, rooms.bus.quota());
             }

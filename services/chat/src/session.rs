@@ -357,7 +357,13 @@ async fn forward_events(
         Some(after) => after,
         None => last.borrow().unwrap_or_default().saturating_sub(SHOWN as u64),
     };
-    while last.wait_for(|last| *last > Some(known)).await.is_ok() {
+    let mut rewind = feed.last_rewind();
+    while last.wait_for(|last| *last > Some(known) || feed.last_rewind() != rewind).await.is_ok() {
+        if feed.last_rewind() != rewind {
+            rewind = feed.last_rewind();
+            known = known.min(rewind.last_number);
+            continue;
+        }
         let sent = match feed.event_after(known) {
             Some(event) => Ok(send_events(&[event], notifier).await),
             None => Box::pin(send_page(rooms, feed, known, notifier, memory)).await,
