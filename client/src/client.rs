@@ -152,6 +152,12 @@ impl Client {
         &self.core.shared.config.credentials
     }
 
+    /// What carries its requests, with its credentials. It also reaches the routes of services.
+    #[doc(hidden)]
+    pub fn transport(&self) -> &dyn crate::transport::Transport {
+        &*self.core.shared.transport
+    }
+
     /// Reads the value of `key`; `None` if the key does not exist.
     ///
     /// # Errors

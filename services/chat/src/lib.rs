@@ -22,12 +22,13 @@ mod session;
 mod socket;
 
 use rooms::RoomStore;
+use service_host::dataset::DatasetKind;
 use service_host::dataset::PlainSpace;
 use service_host::{
     ConnectHint, ConsolePage, DataKind, Host, Listener, NavGroup, Parts, RequiredSpace, RestorePlan, Right,
     Routes, Service, Settings, Task, with_state,
 };
-use service_keyspace::RedisRestorePlan;
+use service_keyspace::{RedisDatasetKind, RedisRestorePlan};
 use std::sync::Arc;
 
 #[doc(hidden)]
@@ -62,6 +63,10 @@ impl Service for ChatService {
                 (24 * 3_600_000, 300_000);
         }
         settings
+    }
+
+    fn dataset_kinds(&self) -> Vec<Box<dyn DatasetKind>> {
+        vec![Box::new(RedisDatasetKind::for_one_space(self.name()))]
     }
 
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {

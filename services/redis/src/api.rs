@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use service_host::Right::{Read, Write};
 use service_host::{Caller, JsonBody, PermissionTarget, Problem, Routes};
 use service_keyspace::resp::Reply;
-use service_keyspace::{DeliveryState, KeySummary, ReceiptId};
+use service_keyspace::{DeliveryState, KeySummary, ReceiptId, RestoredKeys};
 use std::sync::Arc;
 
 #[derive(Deserialize, JsonSchema)]
@@ -98,6 +98,13 @@ pub(crate) fn routes(node: &Arc<RedisNodeState>) -> Routes {
             "reloadSettings",
             "Between nodes: apply CONFIG SET",
         )
+        .route(
+            "POST /restored-keys",
+            Write,
+            announce_restored_keys,
+            "announceRestoredKeys",
+            "For a restore: publish the events of keys, and set their expiry timers",
+        )
         .with_handler_extension(node)
 }
 
@@ -138,6 +145,14 @@ async fn query_known_settings(
 
 async fn reload_settings(Extension(node): Extension<Arc<RedisNodeState>>) -> Result<NoContent, Problem> {
     node.engine.reload_settings().await?;
+    Ok(NoContent)
+}
+
+async fn announce_restored_keys(
+    Extension(node): Extension<Arc<RedisNodeState>>,
+    JsonBody(keys): JsonBody<RestoredKeys>,
+) -> Result<NoContent, Problem> {
+    node.engine.announce_restored_keys(keys).await?;
     Ok(NoContent)
 }
 

@@ -45,11 +45,12 @@ pub use service_keyspace::{InProcessRedisClient, KeyWatcher, Reply, build_comman
 pub use service_recipes::now_ms;
 
 use node::RedisNodeState;
+use service_host::dataset::DatasetKind;
 use service_host::{
     ConnectHint, CustomSetting, DataKind, Host, Listener, ListenerSettings, Parts, RestorePlan, Right,
     Service, Settings,
 };
-use service_keyspace::{RedisData, RedisRestorePlan};
+use service_keyspace::{RedisData, RedisDatasetKind, RedisRestorePlan};
 use std::sync::Arc;
 
 #[doc(hidden)]
@@ -96,6 +97,10 @@ impl Service for RedisService {
 
     fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
         vec![Box::new(RedisData::default())]
+    }
+
+    fn dataset_kinds(&self) -> Vec<Box<dyn DatasetKind>> {
+        vec![Box::new(RedisDatasetKind::new(self.name()))]
     }
 
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {

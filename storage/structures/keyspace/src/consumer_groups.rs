@@ -23,8 +23,8 @@ use std::collections::BTreeMap;
 
 /// The stream's sections for groups, consumers and pending entries.
 pub(crate) const GROUPS: u8 = b'g';
-const CONSUMERS: u8 = b'c';
-const PENDING: u8 = b'p';
+pub(crate) const CONSUMERS: u8 = b'c';
+pub(crate) const PENDING: u8 = b'p';
 
 /// The maximum length of a group's or consumer's name, in bytes.
 const NAME_BYTES_MAX: usize = 900;
@@ -79,7 +79,7 @@ impl ConsumerGroupPosition {
 }
 
 impl PendingEntry {
-    fn decode_pending_entry(bytes: &Bytes) -> Self {
+    pub(crate) fn decode_pending_entry(bytes: &Bytes) -> Self {
         let consumer = bytes.slice(bytes.len().min(16)..);
         Self { delivered_ms: decode_u64_at(bytes, 0), deliveries: decode_u64_at(bytes, 1), consumer }
     }
@@ -93,6 +93,29 @@ impl PendingEntry {
 fn group_item_key(group: &[u8], rest: &[u8]) -> Vec<u8> {
     let length = u16::try_from(group.len()).unwrap_or(u16::MAX);
     [&length.to_be_bytes(), group, rest].concat()
+}
+
+/// The reverse of [`group_item_key`].
+pub(crate) fn split_group_item_key(name: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = name.split_first_chunk()?;
+    rest.split_at_checked(u16::from_be_bytes(*length).into())
+}
+
+/// How many bytes of cluster times begin the records in a section of a stream.
+pub(crate) fn time_bytes(section: u8) -> usize {
+    match section {
+        CONSUMERS => 16,
+        PENDING => 8,
+        _ => 0,
+    }
+}
+
+/// Moves those times. 0 stands for never, and stays.
+pub(crate) fn shift_record_times(section: u8, record: Bytes, shift: impl Fn(u64) -> u64) -> Bytes {
+    let Some((times @ [_, ..], rest)) = record.split_at_checked(time_bytes(section)) else { return record };
+    let times = times.as_chunks().0.iter().map(|time| u64::from_be_bytes(*time));
+    let shifted = times.map(|ms| if ms == 0 { 0 } else { shift(ms).max(1) });
+    shifted.flat_map(u64::to_be_bytes).chain(rest.iter().copied()).collect()
 }
 
 fn check_name_length(name: &Bytes) -> Result<&Bytes, CommandError> {

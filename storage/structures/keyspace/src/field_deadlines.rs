@@ -9,12 +9,13 @@
 //! changing the head alone. A hash without deadlines has no extra fields, and its commands read neither section.
 
 use crate::error::{CommandError, collect_all, incomplete_value_error};
+use crate::head::CollectionMeta;
 use crate::member_key::{NAMES, remove_member};
 use crate::view::{CollectionHandle, ScanDirection, TxnView};
 use bytes::Bytes;
 
 const BY_DEADLINE: u8 = b'd';
-const BY_FIELD: u8 = b'e';
+pub(crate) const BY_FIELD: u8 = b'e';
 
 const TIME_BYTES: usize = 8;
 
@@ -26,15 +27,15 @@ const PURGED_FIELDS_MAX: usize = 500;
 const PURGED_BYTES_MAX: usize = 128 << 10;
 
 fn encode_time(hash: &CollectionHandle, deadline_ms: u64) -> [u8; TIME_BYTES] {
-    deadline_ms.saturating_add(bias(hash)).to_be_bytes()
+    deadline_ms.saturating_add(bias(&hash.meta)).to_be_bytes()
 }
 
-fn decode_time(hash: &CollectionHandle, stored: &[u8]) -> u64 {
+pub(crate) fn decode_deadline(hash: &CollectionMeta, stored: &[u8]) -> u64 {
     stored.first_chunk().map_or(0, |time| u64::from_be_bytes(*time)).saturating_sub(bias(hash)).max(1)
 }
 
-fn bias(hash: &CollectionHandle) -> u64 {
-    hash.meta.extra.get(1).copied().unwrap_or(INITIAL_BIAS)
+fn bias(hash: &CollectionMeta) -> u64 {
+    hash.extra.get(1).copied().unwrap_or(INITIAL_BIAS)
 }
 
 /// Moves all deadlines of the hash with these extra fields, so that the first is `shifted_ms`.
@@ -54,7 +55,7 @@ impl TxnView<'_> {
         if hash.meta.extra.is_empty() {
             return Ok(0);
         }
-        Ok(self.read_item(hash, BY_FIELD, place)?.map_or(0, |time| decode_time(hash, &time)))
+        Ok(self.read_item(hash, BY_FIELD, place)?.map_or(0, |time| decode_deadline(&hash.meta, &time)))
     }
 
     /// Sets a field's deadline, which has not passed; 0 for none.
@@ -107,7 +108,7 @@ impl TxnView<'_> {
     pub(crate) fn save_hash(&mut self, hash: &mut CollectionHandle) -> Result<(), CommandError> {
         if !hash.meta.extra.is_empty() {
             match self.first_items(hash, BY_DEADLINE, &[], 1)?.first() {
-                Some((entry, _)) => hash.meta.extra[0] = decode_time(hash, entry),
+                Some((entry, _)) => hash.meta.extra[0] = decode_deadline(&hash.meta, entry),
                 None => hash.meta.extra.clear(),
             }
         }

@@ -91,12 +91,16 @@ impl KeyMonitor {
             && let Some((key, head)) = decode_head_record(place, value)
             && let Some(deadline_ms) = head.first_deadline_ms().filter(|first_ms| *first_ms <= horizon_ms)
         {
-            let mut timers = self.timers.lock();
-            if timers.first_deadline_ms().is_none_or(|first_ms| deadline_ms < first_ms) {
-                self.earlier_timer.notify_one();
-            }
-            timers.set((db, key.into()), deadline_ms);
+            self.set_key_timer(db, key.into(), deadline_ms);
         }
+    }
+
+    pub(crate) fn set_key_timer(&self, db: u16, key: Bytes, deadline_ms: u64) {
+        let mut timers = self.timers.lock();
+        if timers.first_deadline_ms().is_none_or(|first_ms| deadline_ms < first_ms) {
+            self.earlier_timer.notify_one();
+        }
+        timers.set((db, key), deadline_ms);
     }
 }
 

@@ -18,6 +18,7 @@ mod stamp;
 
 pub(crate) use context::LaneContext;
 pub(crate) use evaluation::LaneExecutionMode;
+pub(crate) use prewrite::Prewrite;
 
 use crate::outage::STALL_TIME;
 use crate::quota::is_quota_refusal;

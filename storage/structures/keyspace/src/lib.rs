@@ -31,6 +31,7 @@ mod consumer_groups;
 #[cfg(test)]
 mod cost_tests;
 mod data_kind;
+mod dataset;
 mod deadline;
 mod decimal;
 mod dispatch;
@@ -95,6 +96,7 @@ mod reservation;
 #[doc(hidden)]
 pub mod resp;
 mod restore;
+mod restored_keys;
 mod sample;
 mod scan;
 mod script;
@@ -130,6 +132,7 @@ pub use channels::{SHARDED, sharded_topic};
 pub use collections::{InProcessRedisClient, KeyWatcher, build_command, reply_to_problem};
 pub use command_table::{COMMANDS, CommandEffect, CommandSpec, find_command, matches_arity};
 pub use data_kind::RedisData;
+pub use dataset::RedisDatasetKind;
 pub use dispatch::{check_keys, find_publish_command};
 pub use engine::CommandEngine;
 pub use engine::shared_batch::SharedBatchKey;
@@ -154,6 +157,7 @@ pub use reply_adapters::{
     unknown_subcommand_error,
 };
 pub use restore::{RedisRestorePlan, redis_key_of_head};
+pub use restored_keys::RestoredKeys;
 pub use scan::{ScanRequest, check_pattern};
 pub use script::REDIS_VERSION;
 pub use script_context::ScriptEndpoint;

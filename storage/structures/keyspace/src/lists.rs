@@ -48,7 +48,7 @@ fn has_overflow(list: &CollectionHandle) -> bool {
 }
 
 /// Writes a new element at an index.
-fn put_element(
+pub(crate) fn put_element(
     view: &mut TxnView<'_>,
     list: &mut CollectionHandle,
     at: usize,

@@ -110,19 +110,24 @@ impl RestorePlan for RedisRestorePlan {
             && is_redis_head(key)
             && let Some(mut head) = KeyHeadRecord::decode(&value.clone().into())
         {
-            // 0 would mean never.
-            let shift = |deadline_ms| gap.shift_cluster_ms(deadline_ms).max(1);
-            if head.expires_at_ms != 0 {
-                head.expires_at_ms = shift(head.expires_at_ms);
-            }
-            if let (Some(first_ms), StringOrCollection::Collection(meta)) =
-                (head.first_field_deadline_ms(), &mut head.value)
-            {
-                shift_field_deadlines(&mut meta.extra, shift(first_ms));
-            }
+            shift_deadlines(&mut head, gap);
             *value = head.encode_with_key(long_key).into();
         }
         Ok(())
+    }
+}
+
+/// Gives a key and its fields the TTLs that they had left at the backup.
+pub(crate) fn shift_deadlines(head: &mut KeyHeadRecord, gap: &RestoreGap) {
+    // 0 would mean never.
+    let shift = |deadline_ms| gap.shift_cluster_ms(deadline_ms).max(1);
+    if head.expires_at_ms != 0 {
+        head.expires_at_ms = shift(head.expires_at_ms);
+    }
+    if let (Some(first_ms), StringOrCollection::Collection(meta)) =
+        (head.first_field_deadline_ms(), &mut head.value)
+    {
+        shift_field_deadlines(&mut meta.extra, shift(first_ms));
     }
 }
 

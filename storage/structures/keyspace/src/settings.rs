@@ -26,7 +26,7 @@ use tokio::time::{sleep, timeout};
 /// What follows the service's name in the name of the space.
 pub(crate) const SETTINGS_SPACE_SUFFIX: &str = ".settings";
 
-const KEY: &str = "settings";
+pub(crate) const SETTINGS_KEY: &str = "settings";
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 const UPDATE_ATTEMPTS_MAX: u32 = 32;
 
@@ -128,7 +128,7 @@ impl KeyspaceSettings {
         (self.events, self.needs_backfill) = (events, events.selects(EventClass::Expired) && !had_grace);
     }
 
-    fn encode(&self) -> String {
+    pub(crate) fn encode(&self) -> String {
         let policies = self.policies.iter().enumerate().filter(|(_, policy)| policy.evicts());
         let private =
             self.private_events.iter().enumerate().filter(|(_, own)| **own != EventFlags::default());
@@ -144,7 +144,7 @@ impl KeyspaceSettings {
     }
 
     /// What is unreadable has its default, which evicts nothing.
-    fn decode(bytes: &[u8]) -> Self {
+    pub(crate) fn decode(bytes: &[u8]) -> Self {
         let record = serde_json::from_slice(bytes).unwrap_or_else(|error| {
             tracing::warn!(%error, "the stored Redis settings are unreadable; set them again with CONFIG SET");
             SettingsRecord::default()
@@ -226,7 +226,7 @@ impl SettingsStore {
     }
 
     async fn read_record(&self) -> Result<Option<Value>, Error> {
-        match self.reader.get(KEY).await {
+        match self.reader.get(SETTINGS_KEY).await {
             Err(Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(None),
             found => found,
         }
@@ -234,7 +234,7 @@ impl SettingsStore {
 
     /// The cluster's settings; while their group is down, the newest copy at any node that answers.
     pub(crate) async fn latest(&self, host: &Host) -> Result<KeyspaceSettings, Error> {
-        if let Ok(read) = self.reader.unless_group_is_down(KEY, self.read()).await {
+        if let Ok(read) = self.reader.unless_group_is_down(SETTINGS_KEY, self.read()).await {
             return Ok(read?.0);
         }
         self.copy_from_peers(host).await;
@@ -272,7 +272,7 @@ impl SettingsStore {
         settings: KeyspaceSettings,
         unchanged: WritePrecondition,
     ) -> Result<bool, Error> {
-        match self.writer.put_if(KEY, settings.encode(), unchanged).await {
+        match self.writer.put_if(SETTINGS_KEY, settings.encode(), unchanged).await {
             Err(Error::VersionMismatch { .. } | Error::NotFound) => Ok(false),
             written => written.map(|_| true),
         }
@@ -347,7 +347,7 @@ impl SettingsStore {
     }
 
     async fn watch_until_failure(&self) -> Result<Infallible, Error> {
-        let mut watch = self.reader.watch(WatchTarget::key(KEY)).await?;
+        let mut watch = self.reader.watch(WatchTarget::key(SETTINGS_KEY)).await?;
         loop {
             self.reload().await?;
             watch.next().await?;

@@ -65,10 +65,7 @@ pub(crate) enum KeyReadMode {
 impl RedisStore {
     /// Opens this many databases, in spaces named after the service.
     pub(crate) fn new(host: &Host, databases: u16) -> Self {
-        let space = |db: u16| match db {
-            0 => host.name().to_owned(),
-            _ => format!("{}.{db}", host.name()),
-        };
+        let space = |db: u16| database_space(host.name(), db);
         let database = |db| (space(db), host.space().space(space(db)));
         let databases = (0..databases).map(database).collect();
         Self {
@@ -76,6 +73,16 @@ impl RedisStore {
             read_timeout: None,
             has_expiry_grace: Default::default(),
             key_reads: KeyReadMode::Separate,
+        }
+    }
+
+    /// A store outside a node, whose only database is in `space`.
+    pub(crate) fn for_space(client: &Client, space: &str) -> Self {
+        Self {
+            databases: Arc::from([(space.to_owned(), client.space(space))]),
+            read_timeout: None,
+            has_expiry_grace: Default::default(),
+            key_reads: KeyReadMode::Together,
         }
     }
 
@@ -402,6 +409,11 @@ impl RedisStore {
         *db = to;
         transaction.space(&self.databases[usize::from(to)].0)
     }
+}
+
+/// The name of a database's space.
+pub(crate) fn database_space(service: &str, db: u16) -> String {
+    if db == 0 { service.to_owned() } else { format!("{service}.{db}") }
 }
 
 /// Awaits work that has no effect on the caller's data.

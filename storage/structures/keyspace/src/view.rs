@@ -15,6 +15,7 @@ mod empty_ranges;
 mod event_log;
 mod expired_fields;
 mod field_expiry;
+mod import;
 mod item_ranges;
 mod lifecycle;
 mod notifications;
@@ -27,6 +28,7 @@ pub(crate) use collection::{
 };
 pub(crate) use empty_ranges::ScanDirection;
 pub(crate) use event_log::KeyChange;
+pub(crate) use string_pages::copy_page;
 
 use crate::budget::MemoryCharge;
 use crate::confinement::check_database;

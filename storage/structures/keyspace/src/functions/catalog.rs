@@ -23,6 +23,8 @@ pub(crate) const CATALOG_KEY: &[u8] = b"library/{functions}";
 /// Every call reads the catalog.
 const CATALOG_BYTES_MAX: usize = 256 << 10;
 
+pub(crate) type LibraryFunctions = Vec<FunctionMetadata>;
+
 /// The functions of each library. No two functions have the same name, ignoring case.
 #[derive(Default, Deserialize, Serialize)]
 pub(super) struct FunctionCatalog {
@@ -37,9 +39,9 @@ impl FunctionCatalog {
             return Err(CommandError::LimitExceeded(ErrorCause::ScriptTooSlow.text().into()));
         }
         let began = Instant::now();
-        let catalog = serde_json::from_slice(&record);
+        let libraries = decode_libraries(&record);
         view.script_time_left = view.script_time_left.saturating_sub(began.elapsed());
-        catalog.or_else(|error| reject_command(format!("ERR the list of functions is damaged: {error}")))
+        Ok(Self { libraries: libraries? })
     }
 
     pub(super) fn save(&self, view: &mut TxnView<'_>) -> Result<(), CommandError> {
@@ -93,6 +95,35 @@ impl FunctionCatalog {
     }
 }
 
+pub(crate) fn decode_libraries(record: &[u8]) -> Result<BTreeMap<String, LibraryFunctions>, CommandError> {
+    match serde_json::from_slice::<FunctionCatalog>(record) {
+        Ok(catalog) => Ok(catalog.libraries),
+        Err(error) => reject_command(format!("ERR the list of functions is damaged: {error}")),
+    }
+}
+
+/// Gives libraries these functions and sources, or removes them.
+pub(crate) fn replace_libraries(
+    view: &mut TxnView<'_>,
+    libraries: Vec<(String, Option<(LibraryFunctions, Bytes)>)>,
+) -> Result<(), CommandError> {
+    let mut catalog = FunctionCatalog::read(view)?;
+    for (name, _) in &libraries {
+        catalog.remove_library(view, name);
+    }
+    for (name, library) in libraries {
+        if let Some((functions, source)) = library {
+            catalog.add_library(view, name, functions, source)?;
+        }
+    }
+    catalog.save(view)
+}
+
+/// The key of a library's source.
+pub(crate) fn library_key(library: &[u8]) -> Vec<u8> {
+    [CATALOG_KEY, b"/", library].concat()
+}
+
 pub(super) fn read_source(view: &mut TxnView<'_>, library: &str) -> Result<Bytes, CommandError> {
     match view.read_record(&source_key(view, library))? {
         Some(source) => Ok(source),
@@ -107,5 +138,5 @@ fn catalog_key(view: &TxnView<'_>) -> StoreKey {
 }
 
 fn source_key(view: &TxnView<'_>, library: &str) -> StoreKey {
-    (allowed_databases(&view.script.channels).start, [CATALOG_KEY, b"/", library.as_bytes()].concat())
+    (allowed_databases(&view.script.channels).start, library_key(library.as_bytes()))
 }

@@ -18,19 +18,29 @@ use std::collections::{BTreeMap, BTreeSet};
 const COMMIT_TIME_MS_MAX: u64 = 3_600_000;
 
 /// What one attempt writes ahead.
-pub(super) struct Prewrite<'a> {
-    pub(super) store: &'a RedisStore,
-    pub(super) prefixes: &'a BTreeSet<StoreKey>,
-    pub(super) time: ClusterTime,
+pub(crate) struct Prewrite<'a> {
+    pub(crate) store: &'a RedisStore,
+    pub(crate) prefixes: &'a BTreeSet<StoreKey>,
+    pub(crate) time: ClusterTime,
 }
 
 impl Prewrite<'_> {
     /// Writes the markers, and then those of `changes` that have one of the prefixes.
-    pub(super) async fn write_records(
+    pub(crate) async fn write_records(
         &self,
         changes: &BTreeMap<StoreKey, PendingWrite>,
     ) -> Result<(), Error> {
-        self.put_markers(self.new_transaction(), &mut 0, self.due_ms()).commit().await?;
+        self.write_markers().await?;
+        self.write_chunks(changes).await
+    }
+
+    /// Call it once: a marker that is written again counts as claimed.
+    pub(crate) async fn write_markers(&self) -> Result<(), Error> {
+        self.put_markers(self.new_transaction(), &mut 0, self.due_ms()).commit().await.map(drop)
+    }
+
+    /// Writes records whose markers exist.
+    pub(crate) async fn write_chunks(&self, changes: &BTreeMap<StoreKey, PendingWrite>) -> Result<(), Error> {
         let (mut writing, mut db, mut count, mut bytes) = (self.new_transaction(), 0, 0, 0);
         for change in changes {
             if !is_in_collections(self.prefixes, change.0) {
@@ -48,7 +58,7 @@ impl Prewrite<'_> {
 
     /// Makes the commit depend on the first marker of each database, since the sweep claims markers in the order of their keys. The
     /// commit deletes those of values: the sweep cannot tell from a head whether their parts are in use.
-    pub(super) fn add_to_commit(&self, mut transaction: Transaction, db: &mut u16) -> Transaction {
+    pub(crate) fn add_to_commit(&self, mut transaction: Transaction, db: &mut u16) -> Transaction {
         let mut last_db = None;
         for (of, marker) in self.marker_keys() {
             transaction = self.store.switch_database(transaction, db, of);
@@ -64,7 +74,7 @@ impl Prewrite<'_> {
 
     /// Has the sweep remove the records at once, so that repeated attempts do not fill the cluster. The commit must have failed for
     /// certain.
-    pub(super) async fn abandon(&self) {
+    pub(crate) async fn abandon(&self) {
         let (mut transaction, mut db) = (self.new_transaction(), 0);
         for (of, marker) in self.marker_keys() {
             transaction = self.store.switch_database(transaction, &mut db, of).delete(&marker);

@@ -40,11 +40,11 @@ pub(super) static RETURN_ITEMS: CommandSpec = CommandSpec {
 };
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct PopReceipt {
-    pub(super) is_left: bool,
-    pub(super) list: Bytes,
+pub(crate) struct PopReceipt {
+    pub(crate) is_left: bool,
+    pub(crate) list: Bytes,
     /// In the order in which they were popped.
-    pub(super) items: Vec<Bytes>,
+    pub(crate) items: Vec<Bytes>,
 }
 
 /// Runs a blocking command that is about to take from `list`, and stores a receipt if it is a plain pop. The result is then an array of
@@ -154,7 +154,7 @@ impl PopReceipt {
         bytes.saturating_sub(ITEM_OVERHEAD_BYTES)
     }
 
-    pub(super) fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut out = vec![VERSION, if self.is_left { b'l' } else { b'r' }];
         for part in [&self.list].into_iter().chain(&self.items) {
             varint::write(&mut out, part.len() as u64);
@@ -163,7 +163,7 @@ impl PopReceipt {
         out.into()
     }
 
-    pub(super) fn decode(stored: &Bytes) -> Option<Self> {
+    pub(crate) fn decode(stored: &Bytes) -> Option<Self> {
         let ([VERSION, end @ (b'l' | b'r')], mut rest) = stored.split_first_chunk()? else { return None };
         let mut items = Vec::new();
         while !rest.is_empty() {

@@ -145,13 +145,13 @@ impl TxnView<'_> {
     }
 
     /// Writes a marker that schedules the removal of a collection's items from `due` on.
-    fn schedule_removal(&mut self, left: &CollectionHandle, due: u64) {
+    pub(super) fn schedule_removal(&mut self, left: &CollectionHandle, due: u64) {
         let (marker, value) = encode_marker(&left.head_key.1, left.meta.id, due);
         self.record_write((left.head_key.0, marker), Some(value), 0);
     }
 
     /// Deletes the marker for a deadline that no longer applies, in a database that evicts. Such markers would displace its keys.
-    fn cancel_expiry_marker(&mut self, (db, place): &StoreKey, head: &KeyHeadRecord) {
+    pub(super) fn cancel_expiry_marker(&mut self, (db, place): &StoreKey, head: &KeyHeadRecord) {
         if let (Some(id), 1..) = (head.collection_id(), head.expires_at_ms)
             && self.settings.policy(*db).evicts()
         {

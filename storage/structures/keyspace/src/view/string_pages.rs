@@ -204,7 +204,12 @@ impl TxnView<'_> {
         Ok(self.fill_pages(paged, text, until))
     }
 
-    fn fill_pages(&mut self, mut paged: CollectionHandle, text: &Bytes, until: u64) -> CollectionHandle {
+    pub(super) fn fill_pages(
+        &mut self,
+        mut paged: CollectionHandle,
+        text: &Bytes,
+        until: u64,
+    ) -> CollectionHandle {
         for (index, page) in text.chunks(PAGE_BYTES).enumerate() {
             self.put_item(&paged, STRING_PAGES, &page_name(index), text.slice_ref(page));
             paged.meta.extra[0] += 1;
@@ -268,6 +273,13 @@ impl TxnView<'_> {
             copy_overlap((index * PAGE_BYTES, &page), (range.start, &mut text));
         }
         Ok(text.into())
+    }
+}
+
+/// Copies the page with this name to its place in a whole string.
+pub(crate) fn copy_page(name: &[u8], page: &[u8], text: &mut [u8]) {
+    if let Some(index) = name.first_chunk() {
+        copy_overlap((u32::from_be_bytes(*index) as usize * PAGE_BYTES, page), (0, text));
     }
 }
 

@@ -1,0 +1,144 @@
+//! Turns a backup's value into the changes of a [`TxnView`], in portions of bounded size. It writes nothing to the cluster.
+
+use super::database::RedisDatabase;
+use super::key_reader::KeyReader;
+use super::value_reader::{CollectionRecord, ValueReader};
+use crate::consumer_groups::shift_record_times;
+use crate::error::CommandError;
+use crate::head::{CollectionMeta, CollectionType, STRING_PAGES, StringOrCollection};
+use crate::limits::KEY_BYTES_MAX;
+use crate::lists::put_element;
+use crate::member_key::LONG_NAMES;
+use crate::overflow_ref::OverflowRef;
+use crate::size::CHUNK_CHANGES_MAX;
+use crate::view::{CollectionHandle, TxnView};
+use futures_util::TryStreamExt;
+use proto::{Code, Error, FormatLevel};
+use service_host::RestoreGap;
+use service_host::dataset::{DatasetRestore, ItemClass};
+
+/// A portion ends with the record that exceeds this size.
+const PORTION_BYTES: usize = 512 << 10;
+
+/// One value on its way to the key `name`.
+pub(super) struct KeyCopy<'a> {
+    name: &'a [u8],
+    /// Its head has the cluster's times.
+    pub(super) source: ValueReader<'a>,
+    pub(super) collection: Option<CollectionHandle>,
+    gap: &'a RestoreGap,
+}
+
+impl<'a> KeyCopy<'a> {
+    pub(super) fn begin(
+        view: &mut TxnView<'_>,
+        name: &'a [u8],
+        mut source: ValueReader<'a>,
+        gap: &'a RestoreGap,
+    ) -> Self {
+        crate::restore::shift_deadlines(&mut source.head, gap);
+        let collection = source.meta().map(|meta| {
+            let mut copy = view.begin_import(name, meta.kind);
+            copy.expires_at_ms = source.head.expires_at_ms;
+            // A list is numbered anew, because it may gain undelivered elements.
+            if meta.kind != CollectionType::List {
+                let field_order = meta.field_order.clone().filter(|_| view.has_large_layouts);
+                copy.meta = CollectionMeta { id: copy.meta.id, field_order, ..meta.clone() };
+            }
+            copy
+        });
+        Self { name, source, collection, gap }
+    }
+
+    /// Adds records to a view without changes. Returns whether it is full, so that more may follow.
+    pub(super) async fn copy_portion(&mut self, view: &mut TxnView<'_>) -> Result<bool, Error> {
+        let Some(collection) = &mut self.collection else { return Ok(false) };
+        while let Some(record) = self.source.next_record().await? {
+            put_record(view, collection, record, self.gap).map_err(refusal)?;
+            if view.written_bytes > PORTION_BYTES || view.work_counters().changes >= CHUNK_CHANGES_MAX {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Adds the changes that give the key its value.
+    pub(super) fn finish(&self, view: &mut TxnView<'_>) -> Result<(), Error> {
+        let head = &self.source.head;
+        let finished = match &head.value {
+            StringOrCollection::Text(text) => view.import_string(self.name, text.clone(), head.expires_at_ms),
+            StringOrCollection::Collection(_) => {
+                view.finish_import(self.collection.as_ref().expect("`begin` has created it"))
+            }
+        };
+        finished.map_err(refusal)
+    }
+}
+
+fn put_record(
+    view: &mut TxnView<'_>,
+    collection: &mut CollectionHandle,
+    CollectionRecord { section, name, value }: CollectionRecord,
+    gap: &RestoreGap,
+) -> Result<(), CommandError> {
+    let stored = match collection.meta.kind {
+        CollectionType::List => {
+            let at = collection.item_count();
+            collection.meta.count += 1;
+            return put_element(view, collection, at, &value);
+        }
+        CollectionType::PagedString => value,
+        CollectionType::Stream => {
+            view.store_bytes(collection, shift_record_times(section, value, |ms| gap.shift_cluster_ms(ms)))?
+        }
+        _ => view.store_bytes(collection, value)?,
+    };
+    view.put_item(collection, section, &name, stored);
+    Ok(())
+}
+
+/// Refuses the keys that the cluster cannot store.
+pub(super) async fn check_keys(restore: &DatasetRestore<'_>, source: &RedisDatabase) -> Result<(), Error> {
+    let (keys, mut changes) =
+        (KeyReader::open(restore.backup, source).await?, restore.changes.read_changes());
+    let value_bytes_max = restore.client.cached_cluster().limits.value_bytes_max;
+    while let Some(change) = changes.try_next().await? {
+        let Some(wanted) = change.wanted.filter(|item| item.class == ItemClass::Contents) else { continue };
+        let refuse =
+            |why: &str| Err(Error::new(Code::BadRequest, format!("{why}: {}", wanted.name.escape_ascii())));
+        if change.name.len() > KEY_BYTES_MAX {
+            return refuse(&format!("the new name of a Redis key exceeds {KEY_BYTES_MAX} bytes"));
+        }
+        if restore.level < FormatLevel::LARGE_REDIS_DATA
+            && ((source.layout.is_digested(&change.name)
+                && source.layout.legacy_head_key(&change.name).is_none())
+                || needs_large_layouts(keys.require_key(&wanted.name).await?, value_bytes_max).await?)
+        {
+            return refuse("the cluster cannot store this Redis key until `flotilla upgrade finish`");
+        }
+    }
+    Ok(())
+}
+
+async fn needs_large_layouts(mut reader: ValueReader<'_>, value_bytes_max: usize) -> Result<bool, Error> {
+    while let Some(CollectionRecord { section, value, .. }) = reader.next_record().await? {
+        if matches!(section, STRING_PAGES | LONG_NAMES)
+            || value.len() > value_bytes_max
+            || OverflowRef::decode(&value).is_some()
+        {
+            return Ok(true);
+        }
+    }
+    Ok(reader.head.first_field_deadline_ms().is_some())
+}
+
+pub(super) fn refusal(error: CommandError) -> Error {
+    match error {
+        CommandError::Rejected(why) | CommandError::LimitExceeded(why) => {
+            Error::new(Code::BadRequest, why.trim_start_matches("ERR "))
+        }
+        CommandError::MissingData => {
+            Error::new(Code::Internal, "the restore has not read a key that it replaces")
+        }
+    }
+}

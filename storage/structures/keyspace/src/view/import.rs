@@ -1,0 +1,90 @@
+//! Replaces keys with values from a backup. Like a plain `SET`, this does not depend on what a key holds, so no client's writes
+//! can hold it up. If a client creates a collection after the head was read, the sweep's full scan finds its items.
+
+use super::{CollectionHandle, PendingWrite, TxnView};
+use crate::error::CommandError;
+use crate::gc_marker::GRACE_MS;
+use crate::head::{CollectionType, KeyHeadRecord, StringOrCollection};
+use crate::key_layout::key_in_head;
+use crate::limits::INLINE_STRING_BYTES_MAX;
+use crate::placeholder::Placeholder;
+use crate::read_cache::StoreKey;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+
+impl CollectionHandle {
+    /// The prefix of its items.
+    pub(crate) fn item_prefix(&self) -> StoreKey {
+        (self.head_key.0, self.base.clone())
+    }
+}
+
+impl TxnView<'_> {
+    /// Deletes a key's head, legacy or not, and leaves its items to the sweep. It reads none of them.
+    pub(crate) fn discard_key(&mut self, key: &[u8]) -> Result<(), CommandError> {
+        let legacy = self.layout.legacy_head_key(key);
+        for place in legacy.iter().cloned().chain([self.layout.head_key(key)]) {
+            let at = (self.db, place);
+            let Some(stored) = self.read_raw(&at)? else { continue };
+            // A placeholder at the legacy head would hide the other.
+            if Placeholder::decode(&stored).is_some() && legacy.is_none() {
+                continue;
+            }
+            if let Some(head) = KeyHeadRecord::decode(&stored) {
+                self.cancel_expiry_marker(&at, &head);
+                if let StringOrCollection::Collection(meta) = head.value {
+                    let old = CollectionHandle::new(key, at.clone(), head.expires_at_ms, meta);
+                    self.schedule_removal(&old, self.time.earliest_ms());
+                }
+            }
+            self.record_write(at, None, 0);
+        }
+        Ok(())
+    }
+
+    /// Creates a collection that stays invisible until [`finish_import`](Self::finish_import).
+    pub(crate) fn begin_import(&mut self, key: &[u8], kind: CollectionType) -> CollectionHandle {
+        self.create_collection_at(key, self.imported_head_key(key), kind)
+    }
+
+    pub(crate) fn finish_import(&mut self, imported: &CollectionHandle) -> Result<(), CommandError> {
+        self.discard_key(&imported.key())?;
+        if imported.expires_at_ms != 0 {
+            self.schedule_removal(imported, imported.expires_at_ms + GRACE_MS);
+        }
+        self.save_head(imported);
+        Ok(())
+    }
+
+    /// Imports a string that fitted into its head under its former name.
+    pub(crate) fn import_string(
+        &mut self,
+        key: &[u8],
+        text: Bytes,
+        expires_at_ms: u64,
+    ) -> Result<(), CommandError> {
+        let at = self.imported_head_key(key);
+        let long_key = key_in_head(key, &at.1);
+        if long_key.is_some_and(|key| key.len() + text.len() > INLINE_STRING_BYTES_MAX) {
+            let paged = self.begin_import(key, CollectionType::PagedString);
+            let paged = self.fill_pages(paged, &text, expires_at_ms);
+            return self.finish_import(&paged);
+        }
+        self.discard_key(key)?;
+        let head = KeyHeadRecord { expires_at_ms, value: StringOrCollection::Text(text) };
+        self.record_write(at, Some(head.encode_with_key(long_key)), expires_at_ms);
+        Ok(())
+    }
+
+    /// Hands over the changes so far. The view forgets them, and they cannot be rolled back.
+    pub(crate) fn take_changes(&mut self) -> BTreeMap<StoreKey, PendingWrite> {
+        self.undo.clear();
+        self.written_bytes = 0;
+        std::mem::take(&mut self.changes)
+    }
+
+    fn imported_head_key(&self, key: &[u8]) -> StoreKey {
+        let legacy = self.layout.legacy_head_key(key).filter(|_| !self.has_large_layouts);
+        (self.db, legacy.unwrap_or_else(|| self.layout.head_key(key)))
+    }
+}
