@@ -209,6 +209,14 @@ groups:
           summary: "No good backup for {{ $value | humanizeDuration }}"
           description: "`flotilla backup schedule` shows the last good backup, and why scheduled ones fail."
 
+      - alert: FlotillaRestorePointOverdue
+        expr: min by (job) (flotilla_restore_point_age_seconds >= 0) > max by (job) (flotilla_restore_point_age_limit_seconds >= 0)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "No restore point for {{ $value | humanizeDuration }}"
+          description: "`flotilla restore-point schedule` shows the last point and the last error."
+
       - alert: FlotillaReleasesDiffer
         expr: count by (job) (count by (job, version) (flotilla_build_info)) > 1
         for: 1h

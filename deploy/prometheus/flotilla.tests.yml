@@ -132,6 +132,22 @@ tests:
         exp_samples:
           - { labels: '{alertname="FlotillaBackupOverdue",job="late"}', value: 1 }
 
+  - name: a restore point is overdue only if one is expected, and no node knows of a recent one
+    interval: 1m
+    input_series:
+      - { series: 'flotilla_restore_point_age_seconds{job="late",instance="n1"}', values: 480+60x20 }
+      - { series: 'flotilla_restore_point_age_seconds{job="fresh",instance="n1"}', values: 30+0x20 }
+      - { series: 'flotilla_restore_point_age_seconds{job="fresh",instance="n2"}', values: 480+60x20 }
+      - { series: 'flotilla_restore_point_age_seconds{job="stopped",instance="n1"}', values: 480+60x20 }
+      - { series: 'flotilla_restore_point_age_limit_seconds{job="late",instance="n1"}', values: 480+0x20 }
+      - { series: 'flotilla_restore_point_age_limit_seconds{job="fresh",instance="n1"}', values: 480+0x20 }
+      - { series: 'flotilla_restore_point_age_limit_seconds{job="stopped",instance="n1"}', values: -1+0x20 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="FlotillaRestorePointOverdue",job="late"}', value: 1 }
+
   - name: visitor certificates alert once per cluster, and not for an order that a retry completes
     interval: 1m
     input_series:

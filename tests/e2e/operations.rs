@@ -21,6 +21,7 @@ mod request_memory;
 mod restore;
 mod rolling;
 mod traces;
+mod undo;
 mod upgrade;
 mod value_files;
 mod verbs;

@@ -87,3 +87,10 @@ backup:
   resources:
     requests: { cpu: 100m, memory: 256Mi }
     limits: { memory: 1Gi }
+
+# A pod records them to the subfolder `points` of the backups' destination, with the secrets and resources of `backup`.
+restorePoints:
+  enabled: false
+  every: 1m
+  # A retention rule, as for `flotilla restore-point record --keep`; empty for its default.
+  keep: ""

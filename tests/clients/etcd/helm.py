@@ -106,6 +106,7 @@ def check_values(sandbox):
         "externalService.ports.peer=7201": "no open port",
         "settings.members=none": "the chart sets it",
         "backup.enabled=true": "one destination",
+        "restorePoints.enabled=true": "one destination",
     }.items():
         assert message in sandbox.shell(f"{template} --set {value}", succeeds=False), value
     # `helm upgrade --reuse-values` omits the defaults that the installed chart lacks.

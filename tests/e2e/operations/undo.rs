@@ -1,3 +1,4 @@
 //! Restore points, and restores of parts into a running cluster.
 
 mod files;
+mod schedule;

@@ -123,7 +123,8 @@ impl BackupOutcome {
 
 /// The error with which a child has ended.
 pub(super) fn find_error(stderr: &str) -> Option<String> {
-    let why = stderr.lines().find_map(|line| line.strip_prefix("flotilla: "))?;
+    let why =
+        stderr.lines().find_map(|line| line.strip_prefix("flotilla: ").or(line.strip_prefix("error: ")))?;
     Some(why.chars().take(BackupState::TEXT_CHARS_MAX).collect())
 }
 

@@ -10,7 +10,7 @@ const ENVIRONMENT_BYTES_MAX: usize = 64 << 10;
 proto::settings! {
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct BackupConfig {
-        /// Whether this node takes the backups of `flotilla backup schedule`. Turn it off where the destination is out of reach.
+        /// Whether this node takes scheduled backups and restore points. Turn it off where the destination is out of reach.
         pub(crate) enabled: bool = true,
         /// File with a token of the role `backup`. Needed if tokens are required. Each backup rereads this file and the next two.
         pub(crate) token_file: PathBuf = PathBuf::new(),

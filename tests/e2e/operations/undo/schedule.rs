@@ -1,0 +1,45 @@
+//! Restore points that the nodes record by themselves.
+
+use crate::support::{SecuredCluster, Shell, until, until_some};
+use serde_json::json;
+use tests::Shape;
+
+/// With tokens and a passphrase, another node continues the points of a killed one. Points stay out of the audit log.
+#[tokio::test(flavor = "multi_thread")]
+async fn another_node_continues_the_points() {
+    let mut secured = SecuredCluster::prepare(&Shape::default()).await;
+    let directory = secured.cluster.directory().to_owned();
+    let [token_file, passphrase_file, points] =
+        ["backup-token", "passphrase", "points"].map(|name| directory.join(name));
+    std::fs::write(&passphrase_file, "a passphrase for this test").unwrap();
+    for id in 1..=3 {
+        secured.cluster.node(id).set(&format!("backup.token_file={}", token_file.display()));
+        secured.cluster.node(id).set(&format!("backup.passphrase_file={}", passphrase_file.display()));
+    }
+    secured.start_all().await;
+    let (cli, shell) = (secured.cli(), Shell::new(&directory, &secured.cluster.seeds().join(",")));
+    let status = async || cli.json("restore-point schedule").await;
+    cli.text(&format!("restore-point schedule create {} --every 1s", points.display())).await;
+    until("the missing token is named", async || {
+        status().await["last_error"].to_string().contains("backup-token")
+    })
+    .await;
+
+    let token = secured.create_token(json!({"name": "points", "role": "backup"})).await;
+    std::fs::write(&token_file, token).unwrap();
+    until("there is a point", async || status().await["last_point"].is_string()).await;
+    let audit = secured.admin_json(1, "GET /v1/audit", "").await.to_string();
+    assert!(!audit.contains("POST /v1/cluster/restore-points"), "{audit}");
+    let recorder = async || status().await["running_on"].as_u64();
+    let first = until_some("a node records", &recorder).await;
+    secured.cluster.node(first).kill().await;
+    until("another node records", async || recorder().await.is_some_and(|node| node != first)).await;
+    let before = status().await["last_point"].clone();
+    until("it has added a point", async || status().await["last_point"] != before).await;
+
+    assert!(cli.json("restore-point list").await["points"].as_array().unwrap().len() > 1);
+    cli.text("restore-point schedule delete").await;
+    let check = format!("flotilla backup check {}", status().await["last_point"]);
+    assert!(shell.run(&check).await.stderr.contains("passphrase"));
+    shell.text(&format!("{check} --passphrase-file passphrase")).await;
+}
