@@ -1,15 +1,20 @@
-//! Loads a backup into a cluster of any layout.
+//! Restores a backup into a cluster of any layout: by a bulk load, or by the comparison in `parts`. `options` has the rule.
 //!
-//! A resumed restore may repeat some puts; a checkpoint in its own space records the progress and which command may
+//! A resumed load may repeat some puts; a checkpoint in its own space records the progress and which command may
 //! continue. It must write nothing before all files are verified, and must not leave a restricted space unrestricted. The automations
 //! whose rules it brings are paused from before its first key until after its last.
 
 mod automations;
+mod blob_copy;
 mod checkpoint;
 mod clock;
 mod contents;
 mod files;
-mod node_keys;
+mod options;
+mod origin;
+mod parts;
+mod point;
+mod preflight;
 mod puts;
 mod rate_limits;
 mod revisions;
@@ -22,18 +27,19 @@ mod stages;
 mod tree_loads;
 mod tree_plan;
 
+pub use options::{RestoreOptions, RestorePreviewReport, RestoreReport, RestoredData};
+pub use point::fetch_scheduled_destination;
 pub use revisions::REVISIONS_ABOVE_MAX;
 
-use crate::automation::pauses::PauseClient;
 use crate::automation::tokens::{BackupTokens, TOKENS, replace_retired_tokens};
 use crate::check::verify_backups;
-use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT, fetch_cluster_id};
+use crate::cluster::admin::fetch_cluster_id;
 use crate::cluster::connector::Context;
 use crate::cluster::space_list::fetch_latest_spaces;
 use crate::error::Error;
-use crate::format::manifest::{BackupManifest, StoredBackup, merge_chain};
+use crate::format::manifest::{StoredBackup, merge_chain};
 use crate::format::merge::SortedEntrySource;
-use crate::kinds::{check_features, find_space_id, is_bulk_space, spaces_naming_blobs};
+use crate::kinds::find_space_id;
 use crate::lost_shards::repair_lost_shards;
 use crate::observer::{Question, Stage};
 use crate::store::path::BackupPath;
@@ -41,57 +47,23 @@ use checkpoint::{PreRestoreState, RestoreCheckpoint, RestoreOwnershipClaim};
 use client::{Client, WritePrecondition};
 use common::btree::CollectBTree;
 use contents::{RestoreContents, SpaceHandling};
+use futures_util::TryFutureExt;
 use futures_util::future::LocalBoxFuture;
-use futures_util::{StreamExt, TryFutureExt, stream};
 use key_files::backup_entry::{BackupEntryOrTombstone, KeyOrSequenceValue};
 use kvserver::RecoveryKey;
 use kvserver::service::SpaceJson;
+use origin::find_foreign_origin;
+use parts::PartRestore;
+use preflight::{BulkLoad, check_destination, require_empty};
 use puts::RestoreWriter;
-use selection::SpaceSelection;
-use service_host::{PauseReason, RestoreGap};
+use service_host::RestoreGap;
 use shortage::{add_shortage_advice, retry_while_full};
-use spaces::SpaceRuleLifter;
+use spaces::{SpaceRuleLifter, try_record_restore_start};
 use std::time::Duration;
 use tokio::task::coop::consume_budget;
 
-/// How many spaces are checked for keys at once.
-const SCANS_IN_FLIGHT_MAX: usize = 16;
-
-/// What to restore, and how.
-#[derive(Debug)]
-pub struct RestoreOptions {
-    /// The backup.
-    pub folder: BackupPath,
-    /// The spaces to restore; none means the whole backup.
-    pub spaces: Vec<String>,
-    /// The trees to restore, if `spaces` has only their space; none means all.
-    pub trees: Vec<String>,
-    /// The name in the cluster of the only space in `spaces`.
-    pub new_name: Option<String>,
-    /// Whether the cluster, or the selected spaces, may hold keys.
-    pub into_existing: bool,
-    /// Whether all of the backup's automations stay paused afterwards.
-    pub paused: bool,
-    /// Whether to leave out buckets, files, topics, logs and metrics.
-    pub without_files: bool,
-    /// Revisions continue above this one too; at most [`REVISIONS_ABOVE_MAX`].
-    pub revisions_above: Option<u64>,
-    /// The same for the revisions of trees.
-    pub tree_revisions_above: Option<u64>,
-    /// The timeout for connecting and for one read or write of keys, including retries.
-    pub timeout: Duration,
-}
-
-/// What a restore has written.
-#[derive(Debug)]
-pub struct RestoreReport {
-    /// The backup's manifest.
-    pub manifest: BackupManifest,
-    /// The backup's key count in the restored spaces.
-    pub keys: u64,
-    /// Whether those include the spaces of files.
-    pub has_files: bool,
-}
+const BULK_PREVIEW_NOTE: &str = "This is a bulk load: it also rewrites unchanged keys. Tokens, registrations, logs and metrics that come with it \
+                                 are not listed.\n";
 
 /// One run of a restore. Its steps are separate because an interruption means something else in each.
 ///
@@ -147,6 +119,24 @@ impl Restore {
     }
 }
 
+/// Refuses what a restore would refuse, and returns what it would change. It writes nothing to the cluster.
+pub fn preview_restore<'a>(
+    context: &'a Context,
+    options: &'a RestoreOptions,
+) -> LocalBoxFuture<'a, Result<RestorePreviewReport, Error>> {
+    Box::pin(async move {
+        let folder = point::find_source(context, options).await?;
+        if options.is_bulk_load() {
+            BulkLoad::prepare(context, options, &folder, &|| Ok(None)).await?.check(context, options).await?;
+            context.observer.note(BULK_PREVIEW_NOTE);
+        }
+        let parts = PartRestore::open(context, options, &folder).await?;
+        let comparison =
+            if options.is_bulk_load() { parts.preview_bulk_load().await? } else { parts.preview().await? };
+        Ok(RestorePreviewReport { folder, manifest: parts.backup.manifest().clone(), comparison })
+    })
+}
+
 /// Restores nothing but the key that S3 keys derive from. It can be repeated.
 pub async fn restore_only_signing_key(
     context: &Context,
@@ -166,47 +156,24 @@ async fn restore_until_last_step(
     load_key: &dyn Fn() -> Result<Option<RecoveryKey>, Error>,
     restore: &mut Restore,
 ) -> Result<RestoreReport, Error> {
-    let chain = StoredBackup::open_backup(&options.folder)?.lock_with_ancestors()?;
-    let manifest = &chain[0].manifest;
-    if let Some(missing) = manifest.describe_missing_keys() {
-        context.observer.warn(&missing);
+    let folder = point::find_source(context, options).await?;
+    if options.is_bulk_load() {
+        let load = BulkLoad::prepare(context, options, &folder, load_key).await?;
+        return Box::pin(load_in_bulk(context, options, load, restore)).await;
     }
-    let mut names = options.spaces.clone();
-    if !options.trees.is_empty() && find_space_id(&manifest.spaces, access::ETCD_USERS_SPACE).is_some() {
-        names.push(access::ETCD_USERS_SPACE.to_owned());
-    }
-    let selection =
-        SpaceSelection::new(&manifest.spaces, &names, options.new_name.as_deref(), &*context.observer)?;
-    let selection = selection.as_ref();
-    let mut id = match selection {
-        Some(selection) => format!("{} {}", manifest.id, selection.options),
-        None if options.without_files => format!("{} --without-files", manifest.id),
-        None => manifest.id.clone(),
-    };
-    let recovery = load_key()?;
-    let wants_files = selection.map_or(!options.without_files, |selection| {
-        spaces_naming_blobs().any(|name| selection.writes_to(name))
-    });
-    verify_backups(&chain, wants_files && manifest.needs_packs(), &*context.observer).await?;
-    let is_wanted = |space: &&SpaceJson| match space.name.as_str() {
-        // A backup has the space of the signing key, but never the key.
-        checkpoint::SPACE | access::SIGNING_SPACE => false,
-        name => wants_files || !is_bulk_space(&manifest.spaces, name),
-    };
-    let selected = selection.map_or(&manifest.spaces, |selection| &selection.spaces);
-    let mut wanted: Vec<&SpaceJson> = selected.iter().filter(is_wanted).collect();
-    check_features(&wanted)?;
-    let mut contents = RestoreContents::read(&chain, &wanted, context.observer.clone()).await?;
-    let client = rate_limits::connect_unlimited(context, options.timeout).await?;
-    let pauses = PauseClient::connect(context, PauseReason::Restore, options.paused).await?;
-    // The level that has pauses also has the floors of trees.
-    id.push_str(&contents.tree_plan.select(&options.trees, pauses.is_supported)?);
-    if options.tree_revisions_above > options.revisions_above && !pauses.is_supported {
-        return Err(Error::Failed(
-            "--tree-revisions-above needs `flotilla upgrade finish`: pass --revisions-above".to_owned(),
-        ));
-    }
-    contents.compare_with_cluster(&client).await?;
+    let mut parts = PartRestore::open(context, options, &folder).await?;
+    let data = RestoredData::Compared(Box::pin(parts.write(&mut restore.spaces)).await?);
+    Ok(RestoreReport { folder, manifest: parts.backup.manifest().clone(), data })
+}
+
+async fn load_in_bulk(
+    context: &Context,
+    options: &RestoreOptions,
+    load: BulkLoad,
+    restore: &mut Restore,
+) -> Result<RestoreReport, Error> {
+    let BulkLoad { chain, selection, id, recovery, wants_files, wanted, mut contents, client, pauses } = load;
+    let (manifest, selection, mut wanted) = (&chain[0].manifest, selection.as_ref(), Vec::from_iter(&wanted));
     let sealed = contents.sealed_signing_key.take();
     let restore_signing_key = async || match &recovery {
         Some(recovery) => signing_key::restore_signing_key(context, sealed.as_deref(), recovery).await,
@@ -220,9 +187,9 @@ async fn restore_until_last_step(
             restore_signing_key().await?;
         }
     } else {
-        if !options.into_existing {
-            require_empty(&client, &contents, &there, selection).await?;
-        } else if let Some(origin) = find_foreign_origin(&chain[0], &client, context).await?
+        check_destination(options, &mut contents, selection, (&client, context), &there).await?;
+        if options.into_existing
+            && let Some(origin) = find_foreign_origin(&chain[0], &client, context).await?
             && require_empty(&client, &contents, &there, selection).await.is_err()
         {
             context.observer.warn(&format!(
@@ -230,16 +197,15 @@ async fn restore_until_last_step(
             ));
             context.observer.confirm(Question::ReplaceKeys).await?;
         }
-        if options.into_existing {
-            // The backup's tokens will be left out.
-            contents.scoped_spaces.remove(access::SPACE);
-        }
-        files::check_cluster_takes_layouts(&contents, context).await?;
-        files::check_cluster_takes_files(&contents, (&client, context), &there).await?;
         raise_audit_sequence(options, &chain, &client, &there).await?;
         restore_signing_key().await?;
         let review = automations::find_automations_to_review(&contents, &client, &there).await?;
-        let before = PreRestoreState { is_new: !options.into_existing, review, spaces: Vec::new() };
+        let before = PreRestoreState {
+            is_new: !options.into_existing,
+            review,
+            at: options.at.clone(),
+            ..PreRestoreState::default()
+        };
         let has_begun = try_record_restore_start(context, &id, &client, &before).await?;
         there = fetch_latest_spaces(&client, context).await?;
         noted = checkpoint::read_checkpoint(&client, &there).await?;
@@ -294,7 +260,7 @@ async fn restore_until_last_step(
         signing_key::warn_of_invalid_s3_keys(sealed.is_some(), &*context.observer);
     }
     // All trees share the limits of their space.
-    if options.trees.is_empty() {
+    if options.trees().is_empty() {
         rate_limits::restore_rate_limits(context, &chain[0], &wanted, selection.is_none()).await?;
         spaces.apply_backup_rules(&wanted).await?;
     }
@@ -304,7 +270,8 @@ async fn restore_until_last_step(
     .await?;
     let keys = if selection.is_some() || options.without_files { selected_keys } else { manifest.keys };
     restore.token_client = has_tokens.then_some(client);
-    Ok(RestoreReport { manifest: manifest.clone(), keys, has_files: wants_files })
+    let data = RestoredData::Loaded { keys, has_files: wants_files };
+    Ok(RestoreReport { folder: chain[0].folder.clone(), manifest: manifest.clone(), data })
 }
 
 /// The backup's own cluster has never stopped counting, and single trees have their own floors. In both cases the shards keep
@@ -330,18 +297,6 @@ async fn raise_floors(
     }
 }
 
-/// The name and id of the backup's cluster, unless it is this one.
-async fn find_foreign_origin(
-    StoredBackup { manifest, .. }: &StoredBackup,
-    client: &Client,
-    context: &Context,
-) -> Result<Option<String>, Error> {
-    Ok(match manifest.cluster_id.as_ref().zip(fetch_cluster_id(context).await?) {
-        Some((origin, own)) => (*origin != own).then(|| format!("{} with the id {origin}", manifest.cluster)),
-        None => (manifest.cluster != client.cluster().await?.name).then(|| manifest.cluster.clone()),
-    })
-}
-
 /// Writes everything but sequences, from the checkpoint on. Returns the backup's key count in the restored spaces.
 async fn write_contents(
     context: &Context,
@@ -351,14 +306,15 @@ async fn write_contents(
     (note, run): (&mut RestoreCheckpoint, &RestoreOwnershipClaim),
 ) -> Result<u64, Error> {
     if let Some(files) = &contents.files {
+        retry_while_full(options.timeout, || files::pin_chunk_order(chain, run)).await?;
         retry_while_full(options.timeout, || files::restore_blobs(files, (client, context), run)).await?;
     }
     // After the chunks, which may take hours, and before any key that holds a time.
-    if let Some(moment) = contents.moment.filter(|_| options.spaces.is_empty()) {
+    if let Some(moment) = contents.moment.filter(|_| options.is_whole()) {
         moment.restore_cluster_time(run.target(client, RestoreGap::default()), is_new).await?;
     }
     let mut target = run.target(client, contents.gap_until_now(client).await?);
-    target.is_new = is_new && options.spaces.is_empty();
+    target.is_new = is_new && options.is_whole();
     retry_while_full(options.timeout, || contents.merge(&target)).await?;
     // Keep what clients have written to a new cluster meanwhile.
     let expect = if is_new { WritePrecondition::Absent } else { WritePrecondition::Any };
@@ -383,62 +339,10 @@ async fn raise_audit_sequence(
     client: &Client,
     there: &[SpaceJson],
 ) -> Result<(), Error> {
-    let has_audit = !options.into_existing
-        && options.spaces.is_empty()
-        && there.iter().any(|space| space.name == access::SPACE);
+    let has_audit =
+        !options.into_existing && options.is_whole() && there.iter().any(|space| space.name == access::SPACE);
     let audited = chain[0].manifest.spaces.iter().filter(|space| has_audit && space.name == access::SPACE);
     sequences::raise_sequences(chain, client, &audited.collect::<Vec<_>>()).await
-}
-
-/// Records the start of a restore; returns false if another command did so first.
-async fn try_record_restore_start(
-    context: &Context,
-    id: &str,
-    client: &Client,
-    before: &PreRestoreState,
-) -> Result<bool, Error> {
-    spaces::create_unrestricted_space(&AdminClient::new(context, DEFAULT_TIMEOUT), checkpoint::SPACE).await?;
-    checkpoint::try_create_checkpoint(client, id, before).await
-}
-
-/// Fails if the cluster, or the `selection`, holds keys. Scans each space, because the nodes' key counts omit groups that do
-/// not respond.
-async fn require_empty(
-    client: &Client,
-    contents: &RestoreContents,
-    spaces: &[SpaceJson],
-    selection: Option<&SpaceSelection>,
-) -> Result<(), Error> {
-    if contents.tree_plan.is_selective() {
-        return contents.tree_plan.require_empty(client).await;
-    }
-    let is_selected = |space: &&SpaceJson| match selection {
-        // Every cluster records its own logs and metrics. Files and topics show in the spaces that name their chunks.
-        _ if contents.is_merged(&space.name) => false,
-        Some(selection) => selection.writes_to(&space.name),
-        // A cluster has tokens from the start.
-        None => ![access::SPACE, access::SIGNING_SPACE, checkpoint::SPACE].contains(&space.name.as_str()),
-    };
-    let scans = spaces.iter().filter(is_selected).map(|SpaceJson { name, .. }| async move {
-        (name, contents.node_keys.has_only_node_keys(client, name).await)
-    });
-    let mut scans = stream::iter(scans).buffered(SCANS_IN_FLIGHT_MAX);
-    while let Some((name, is_empty)) = scans.next().await {
-        if !is_empty? {
-            return Err(Error::Failed(match selection {
-                Some(_) if name == trees::SPACE => {
-                    "the cluster has trees: --into-existing replaces those that the backup has".to_owned()
-                }
-                Some(_) => format!(
-                    "the space {name} holds keys: --into-existing writes the backup's keys among them, --as NAME into another space"
-                ),
-                None => format!(
-                    "the cluster holds keys, as in the space {name}: --into-existing writes the backup's keys among them"
-                ),
-            }));
-        }
-    }
-    Ok(())
 }
 
 /// Writes the ordinary keys from the checkpoint on, subject to `expect`. Updates `note` periodically and at the end, which

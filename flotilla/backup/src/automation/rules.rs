@@ -81,7 +81,7 @@ pub(super) fn automation_names() -> BTreeSet<String> {
     all_automations().into_iter().map(|it| it.name).chain([BACKUP_PRUNING]).map(str::to_owned).collect_set()
 }
 
-fn all_automations() -> Vec<Automation> {
+pub(crate) fn all_automations() -> Vec<Automation> {
     let of_kinds = all_data_kinds().into_iter().flat_map(|kind| kind.automations());
     let of_services = all_services().into_iter().flat_map(|service| service.automations());
     of_kinds.chain(of_services).chain([TOKENS, INACTIVE_TOKENS]).collect()

@@ -2,7 +2,8 @@
 
 use super::connector::{AdminCall, AdminOptions, AdminReply, Context};
 use crate::error::Error;
-use kvserver::service::{ClusterIdentityJson, ControllerMapJson, RateLimitsJson};
+use kvserver::service::{ClusterIdentityJson, ControllerMapJson, RateLimitsJson, UpgradeJson};
+use proto::FormatLevel;
 use reqwest::Method;
 use serde::de::DeserializeOwned;
 use std::time::Duration;
@@ -89,6 +90,12 @@ pub(crate) async fn fetch_limits(context: &Context) -> Result<RateLimitsJson, Er
 }
 
 /// Only a change can have an unknown outcome; a read just fails.
+pub(crate) async fn fetch_level(context: &Context) -> Result<FormatLevel, Error> {
+    let admin = AdminClient::new(context, DEFAULT_TIMEOUT);
+    let upgrade: UpgradeJson = admin.fetch(AdminCall::get("/v1/cluster/upgrade")).await?;
+    Ok(FormatLevel(upgrade.level))
+}
+
 fn decode_reply<T: DeserializeOwned>(call: &AdminCall, body: &str) -> Result<T, Error> {
     serde_json::from_str(body).map_err(|error| match call.method == Method::GET {
         true => Error::Failed(format!("invalid response: {error}")),

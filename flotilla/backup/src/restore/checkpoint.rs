@@ -44,6 +44,10 @@ pub(super) enum RestoreCounter {
     Stage(RestoreStage),
     /// No count, but the id of the loads of trees.
     TreeLoadId,
+    /// No count, but a hash of the chain in whose order the chunks are counted.
+    ChunkOrder,
+    /// No count, but how far the last run has moved expiries, in two's complement.
+    ExpiryShiftMs,
 }
 
 impl RestoreCounter {
@@ -51,6 +55,8 @@ impl RestoreCounter {
         match self {
             Self::BlobRecords => "count/blob-records".to_owned(),
             Self::TreeLoadId => "tree-load".to_owned(),
+            Self::ChunkOrder => "chunk-order".to_owned(),
+            Self::ExpiryShiftMs => "expiry-shift".to_owned(),
             Self::Chunks => "count/chunks".to_owned(),
             Self::Stage(stage) => format!("count/{stage:?}"),
         }
@@ -88,6 +94,12 @@ pub(super) struct PreRestoreState {
     /// The automations whose restored rules could delete data that the cluster had.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) review: BTreeSet<String>,
+    /// The automations that a restore of parts pauses. A resumed run finds fewer changes, and so could not tell.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) paused: BTreeSet<String>,
+    /// `--at` as it was typed. The same words mean the same backup until the restore ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) at: Option<String>,
 }
 
 /// One command's claim to run the restore.
@@ -225,6 +237,14 @@ impl RestoreOwnershipClaim {
     /// Fails if another run has taken over.
     pub(super) async fn check_ownership(&self) -> Result<(), Error> {
         check_not_superseded(self.fenced_transaction().get(RUN).commit().await)
+    }
+
+    /// Replaces `error` if its cause is that another run has taken over.
+    pub(super) async fn explain_failure(&self, error: Error) -> Error {
+        match self.check_ownership().await {
+            Err(superseded @ Error::Failed(_)) => superseded,
+            Ok(()) | Err(_) => error,
+        }
     }
 
     /// Whether no other run has taken over.
@@ -376,6 +396,10 @@ impl RestoreCheckpoint {
         )))
     }
 
+    pub(super) fn backup_id(&self) -> &str {
+        self.backup.split_once(' ').map_or(self.backup.as_str(), |(id, _)| id)
+    }
+
     pub(super) fn resume_position(&self) -> Option<&EntrySortKey> {
         self.place.as_ref()
     }
@@ -430,7 +454,7 @@ mod tests {
         assert_eq!(proto::encode(&note), golden);
         assert_eq!(proto::decode::<RestoreCheckpoint>(&golden), Ok(note));
         let space = SpaceJson { name: "s".into(), id: 3, access: AccessJson::Closed, ..SpaceJson::default() };
-        let before = PreRestoreState { is_new: true, spaces: vec![space], review: BTreeSet::new() };
+        let before = PreRestoreState { is_new: true, spaces: vec![space], ..PreRestoreState::default() };
         let golden = r#"{"is_new":true,"spaces":[{"name":"s","id":3,"keys":0,"bytes":0,"access":"closed","keys_max":null,"bytes_max":null,"value_bytes_max":null}]}"#;
         assert_eq!(serde_json::to_string(&before).expect("JSON"), golden);
         assert_eq!(serde_json::from_str::<PreRestoreState>(golden).expect("a note"), before);

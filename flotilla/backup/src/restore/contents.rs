@@ -2,7 +2,6 @@
 
 use super::checkpoint::PutGuard;
 use super::clock::BackupMoment;
-use super::node_keys::NodeKeyFilter;
 use super::tree_plan::TreeLoadPlan;
 use crate::automation::rules::RestoredRules;
 use crate::automation::tokens::{BackupTokens, needs_scopes_level};
@@ -11,6 +10,7 @@ use crate::format::inventory::BackupInventory;
 use crate::format::manifest::{StoredBackup, merge_chain};
 use crate::format::stored_files::StoredFiles;
 use crate::kinds::{blob_owners, find_space_id, is_bulk_space, names_blobs, new_restore_plans};
+use crate::node_keys::NodeKeyFilter;
 use crate::observer::Observer;
 use client::Client;
 use common::btree::CollectBTree;

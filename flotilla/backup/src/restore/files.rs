@@ -7,19 +7,21 @@
 use super::checkpoint::{self, CountedWriter, FencedPut, RestoreCounter, RestoreOwnershipClaim};
 use super::contents::RestoreContents;
 use super::puts::CHECKPOINT_INTERVAL;
-use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT};
+use crate::cluster::admin::fetch_level;
 use crate::cluster::chunk_client::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, ChunkClient};
-use crate::cluster::connector::{AdminCall, Context};
+use crate::cluster::connector::Context;
 use crate::error::Error;
+use crate::format::manifest::StoredBackup;
 use crate::format::stored_files::StoredFiles;
 use crate::kinds::names_blobs;
 use crate::observer::{Observer, Stage};
 use client::{Client, Consistency, Range, Record};
 use futures_util::future::try_join_all;
-use kvserver::service::{SpaceJson, UpgradeJson};
+use kvserver::service::SpaceJson;
 use proto::FormatLevel;
 use service_host::chunks;
 use service_recipes::missing_space_as_empty;
+use sha2::{Digest, Sha256};
 use std::time::Duration;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep};
@@ -46,12 +48,6 @@ pub(super) async fn check_cluster_takes_layouts(
         )));
     }
     Ok(())
-}
-
-async fn fetch_level(context: &Context) -> Result<FormatLevel, Error> {
-    let admin = AdminClient::new(context, DEFAULT_TIMEOUT);
-    let upgrade: UpgradeJson = admin.fetch(AdminCall::get("/v1/cluster/upgrade")).await?;
-    Ok(FormatLevel(upgrade.level))
 }
 
 /// Fails unless the cluster can store chunks, and has none of the backup's blobs or anything that they would have to be merged with.
@@ -116,6 +112,22 @@ async fn has_record_of_any(client: &Client, files: &StoredFiles) -> Result<bool,
         }
     }
     Ok(false)
+}
+
+/// Compaction gives a point another chain, whose chunks have another order. The count of those written then starts again.
+pub(super) async fn pin_chunk_order(
+    chain: &[StoredBackup],
+    run: &RestoreOwnershipClaim,
+) -> Result<(), Error> {
+    let folders = chain.iter().flat_map(|backup| [backup.manifest.id.clone(), backup.folder_name()]);
+    let digest = Sha256::digest(String::from_iter(folders));
+    let order = digest.iter().fold(0, |number: u64, byte| (number << 8) | u64::from(*byte));
+    if run.read_count(RestoreCounter::ChunkOrder).await?.is_some_and(|earlier| earlier != order)
+        && run.read_count(RestoreCounter::Chunks).await? != Some(ALL_CHUNKS)
+    {
+        run.save_count(RestoreCounter::Chunks, 0).await?;
+    }
+    run.save_count(RestoreCounter::ChunkOrder, order).await
 }
 
 /// Restores the records and chunks of `files`, from the checkpoint on.

@@ -31,18 +31,27 @@ pub(super) async fn raise_sequences(
     }
     let homes: BTreeMap<u32, Client> =
         spaces.iter().map(|space| (space.id, client.space(&space.name))).collect_map();
+    raise_placed_sequences(chain, &|space, name| Some((homes.get(&space)?.clone(), name.to_vec()))).await
+}
+
+/// From a sequence's space and name in the backup to those in the cluster; `None` leaves it out.
+type SequencePlacement<'a> = &'a dyn Fn(u32, &[u8]) -> Option<(Client, Vec<u8>)>;
+
+/// As [`raise_sequences`], for those that `placement` selects.
+pub(super) async fn raise_placed_sequences(
+    chain: &[StoredBackup],
+    placement: SequencePlacement<'_>,
+) -> Result<(), Error> {
     let ends = chain.iter().map(parts_with_sequences).collect::<Result<Vec<_>, _>>()?;
     let (mut entries, mut raising) = (merge_chain(&ends)?, FuturesUnordered::new());
     while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
         consume_budget().await;
-        let (Some(KeyOrSequenceValue::Sequence(last)), Some(client)) = (held, homes.get(&place.space)) else {
-            continue;
-        };
+        let Some(KeyOrSequenceValue::Sequence(last)) = held else { continue };
+        let Some((client, name)) = placement(place.space, &place.key) else { continue };
         if raising.len() >= IN_FLIGHT_MAX {
             raising.next().await.transpose()?;
         }
-        let client = client.clone();
-        raising.push(async move { client.raise_sequence(place.key, last).await.map_err(sequence_failure) });
+        raising.push(async move { client.raise_sequence(name, last).await.map_err(sequence_failure) });
     }
     while raising.next().await.transpose()?.is_some() {}
     Ok(())

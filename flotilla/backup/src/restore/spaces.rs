@@ -99,6 +99,8 @@ impl SpaceRuleLifter {
     /// # Errors
     /// If the removal is not confirmed.
     pub(super) async fn remove_restore_space(&self) -> Result<(), Error> {
+        // The space may be that of a later restore.
+        self.run.check_ownership().await?;
         let removal = AdminCall::delete(format!("/v1/spaces/{}", checkpoint::SPACE));
         let Err(failure) = self.admin.fetch::<MapChangeResponseJson>(removal).await else {
             return Ok(());
@@ -161,12 +163,23 @@ impl SpaceRuleLifter {
     }
 }
 
+/// Records the start of a restore; returns false if another command did so first.
+pub(super) async fn try_record_restore_start(
+    context: &Context,
+    id: &str,
+    client: &Client,
+    before: &PreRestoreState,
+) -> Result<bool, Error> {
+    create_unrestricted_space(&AdminClient::new(context, DEFAULT_TIMEOUT), checkpoint::SPACE).await?;
+    checkpoint::try_create_checkpoint(client, id, before).await
+}
+
 /// Creates a space without rules.
-pub(super) async fn create_unrestricted_space(admin: &AdminClient, name: &str) -> Result<(), Error> {
+async fn create_unrestricted_space(admin: &AdminClient, name: &str) -> Result<(), Error> {
     create_space(admin, &unrestricted_space_json(name)).await
 }
 
-async fn create_space(admin: &AdminClient, space: &SpaceJson) -> Result<(), Error> {
+pub(super) async fn create_space(admin: &AdminClient, space: &SpaceJson) -> Result<(), Error> {
     let SpaceJson { name, access, keys_max, bytes_max, value_bytes_max, .. } = space.clone();
     let new = NewSpaceJson { name, access, keys_max, bytes_max, value_bytes_max };
     match admin.fetch::<MapChangeResponseJson>(AdminCall::post("/v1/spaces", json!(new))).await {

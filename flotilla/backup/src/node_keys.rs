@@ -14,10 +14,10 @@ const NODE_KEY_PREFIXES: [&[u8]; 2] = [access::TASK_CLAIM_PREFIX.as_bytes(), b"g
 const NODE_KEYS_MAX: u32 = 1_000;
 
 /// Recognises the keys that nodes write about themselves.
-pub(super) struct NodeKeyFilter(BTreeSet<&'static str>);
+pub(crate) struct NodeKeyFilter(BTreeSet<&'static str>);
 
 impl NodeKeyFilter {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let services = service_catalog::all_services();
         Self(
             services.iter().filter(|service| service.has_node_keys()).map(|service| service.name()).collect(),
@@ -25,7 +25,7 @@ impl NodeKeyFilter {
     }
 
     /// Whether a key only describes a node.
-    pub(super) fn is_node_key(&self, space: &str, key: &[u8]) -> bool {
+    pub(crate) fn is_node_key(&self, space: &str, key: &[u8]) -> bool {
         match space {
             // The sealed signing key is restored only together with the key itself.
             access::SPACE => kvserver::is_node_token(key) || key == kvserver::SEALED_SIGNING_KEY.as_bytes(),
@@ -44,7 +44,7 @@ impl NodeKeyFilter {
     ///
     /// # Errors
     /// If the scan fails.
-    pub(super) async fn has_only_node_keys(&self, client: &Client, space: &str) -> Result<bool, Error> {
+    pub(crate) async fn has_only_node_keys(&self, client: &Client, space: &str) -> Result<bool, Error> {
         let range = Range { page_records: NODE_KEYS_MAX, ..Range::default() };
         let client = client.space(space).with_consistency(Consistency::Linearizable);
         let page = client.scan(range).next_page().await;

@@ -1,0 +1,146 @@
+//! Reads a running cluster as a [`DataView`]. It must write nothing, because a dry run uses it.
+
+use super::space_roles::{SpaceRoles, describe_space_rules};
+use crate::cluster::admin::fetch_level;
+use crate::cluster::chunk_client::ChunkClient;
+use crate::cluster::connector::Context;
+use crate::cluster::space_list::fetch_latest_spaces;
+use crate::error::Error;
+use bytes::Bytes;
+use client::{Client, Consistency, Range, Scan};
+use futures_util::future::try_join_all;
+use futures_util::{TryStreamExt, stream};
+use kvserver::service::SpaceJson;
+use operations::KeyLifetime;
+use proto::{Code, FormatLevel, IntoError};
+use raftstore::{SystemClock, WallClockSource};
+use service_host::chunks::Blob;
+use service_host::dataset::{DataFuture, DataStream, DataView, Expiry, ViewRecord, ViewTime};
+use service_host::{CLOCK_KEY, CLOCK_SPACE};
+use service_recipes::missing_space_as_empty;
+use tokio::time::Instant;
+
+/// See the module.
+pub(crate) struct ClusterView {
+    client: Client,
+    chunks: ChunkClient,
+    /// As of the opening. Reads also find spaces that were created since.
+    pub(crate) spaces: Vec<SpaceJson>,
+    pub(crate) level: FormatLevel,
+    pub(crate) roles: SpaceRoles,
+    time: ViewTime,
+    opened_at: Instant,
+}
+
+impl ClusterView {
+    pub(crate) async fn open(client: &Client, context: &Context, roles: SpaceRoles) -> Result<Self, Error> {
+        Ok(Self {
+            client: client.with_consistency(Consistency::Linearizable),
+            chunks: ChunkClient::new(client, context).await?,
+            spaces: fetch_latest_spaces(client, context).await?,
+            level: fetch_level(context).await?,
+            roles,
+            time: peek_time(client).await?,
+            opened_at: Instant::now(),
+        })
+    }
+
+    async fn read_key(&self, space: &str, key: Vec<u8>) -> Result<Option<ViewRecord>, client::Error> {
+        let Some(found) = self.client.space(space).get(&key).await? else { return Ok(None) };
+        let record = ViewRecord { key, value: found.bytes, version: found.version.0, expiry: Expiry::Never };
+        Ok(self.add_expiries(space, vec![record]).await?.pop())
+    }
+
+    async fn read_page(
+        &self,
+        space: &str,
+        scan: &mut Scan,
+    ) -> Result<Option<Vec<ViewRecord>>, client::Error> {
+        let Some(page) = scan.next_page().await? else { return Ok(None) };
+        let records = page.records.into_iter().map(|it| ViewRecord {
+            key: it.key.to_vec(),
+            value: it.value,
+            version: it.version.0,
+            expiry: Expiry::Never,
+        });
+        self.add_expiries(space, records.collect()).await.map(Some)
+    }
+
+    /// Drops the keys that have gone meanwhile. The client batches these reads, and the nodes answer them from memory.
+    async fn add_expiries(
+        &self,
+        space: &str,
+        records: Vec<ViewRecord>,
+    ) -> Result<Vec<ViewRecord>, client::Error> {
+        if self.level < FormatLevel::KEY_LIFETIMES || self.roles.find_owner(space).is_some() {
+            return Ok(records);
+        }
+        let keys = self.client.space(space);
+        let lifetimes = try_join_all(records.iter().map(|record| keys.key_lifetime(&record.key))).await?;
+        let now_ms = self.time.unix_ms + self.opened_at.elapsed().as_millis() as u64;
+        let expiry = |lifetime| match lifetime {
+            KeyLifetime::Unlimited => Expiry::Never,
+            KeyLifetime::RemainingMs(left_ms) => Expiry::At(now_ms.saturating_add(left_ms)),
+            KeyLifetime::Leased => Expiry::Lease(0),
+        };
+        let found = records.into_iter().zip(lifetimes);
+        Ok(found
+            .filter_map(|(record, lifetime)| Some(ViewRecord { expiry: expiry(lifetime?), ..record }))
+            .collect())
+    }
+}
+
+impl DataView for ClusterView {
+    fn space_names(&self) -> Vec<String> {
+        self.spaces.iter().map(|space| space.name.clone()).collect()
+    }
+
+    fn describe_space_rules(&self, space: &str) -> String {
+        describe_space_rules(&self.spaces, space)
+    }
+
+    fn time(&self) -> ViewTime {
+        self.time
+    }
+
+    fn get<'a>(&'a self, space: &str, key: &[u8]) -> DataFuture<'a, Option<ViewRecord>> {
+        let (space, key) = (space.to_owned(), key.to_vec());
+        Box::pin(async move {
+            missing_space_as_empty(self.read_key(&space, key).await).map_err(IntoError::into_error)
+        })
+    }
+
+    fn scan<'a>(&'a self, space: &str, prefix: &[u8]) -> DataStream<'a, ViewRecord> {
+        let start = (space.to_owned(), self.client.space(space).scan(Range::prefix(prefix)));
+        let pages = stream::try_unfold(start, move |(space, mut scan)| async move {
+            let page = missing_space_as_empty(self.read_page(&space, &mut scan).await);
+            page.map(|page| page.map(|records| (records, (space, scan)))).map_err(IntoError::into_error)
+        });
+        Box::pin(
+            pages
+                .map_ok(|records| stream::iter(records.into_iter().map(Ok::<_, proto::Error>)))
+                .try_flatten(),
+        )
+    }
+
+    fn read_chunk(&self, blob: Blob, number: u32) -> DataFuture<'_, Bytes> {
+        Box::pin(async move {
+            let failure = |code, why: &str| {
+                proto::Error::new(code, format!("cannot read chunk {number} of blob {}: {why}", blob.id))
+            };
+            let chunk =
+                self.chunks.read_chunk(blob, number).await.map_err(|why| failure(Code::Unavailable, &why))?;
+            chunk.ok_or_else(|| failure(Code::NotFound, "the cluster has lost it"))
+        })
+    }
+}
+
+/// The cluster's time, or this machine's if the cluster has not used its clock: asking for the time would start that, which writes.
+pub(crate) async fn peek_time(client: &Client) -> Result<ViewTime, Error> {
+    if missing_space_as_empty(client.space(CLOCK_SPACE).get(CLOCK_KEY).await)?.is_none() {
+        let now_ms = SystemClock.now_ms();
+        return Ok(ViewTime { unix_ms: now_ms, cluster_ms: now_ms });
+    }
+    let now = client.fetch_uncached_time().await?;
+    Ok(ViewTime { unix_ms: now.agreed_unix_ms(), cluster_ms: now.earliest_ms() })
+}

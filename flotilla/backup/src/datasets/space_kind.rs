@@ -1,0 +1,189 @@
+//! The dataset kind `space`: plain keys, and one item for the space's rules.
+//!
+//! It lists any space, but restores only those that no other kind owns. The restore itself sets rules and raises sequences, because
+//! neither is a key.
+
+use super::space_roles::{SpaceRole, SpaceRoles};
+use super::space_writer::SpaceWriter;
+use crate::kinds::new_restore_plans;
+use crate::node_keys::NodeKeyFilter;
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use proto::{Code, DEFAULT_SPACE, Error, is_space_name};
+use service_host::dataset::{
+    DataFuture, DataStream, DataView, DatasetKind, DatasetRestore, DatasetWriter, Expiry, Item, ItemChange,
+    ItemClass, ItemFilter, PlainSpace, Selection, ViewRecord,
+};
+use sha2::{Digest, Sha256};
+use std::future::ready;
+use std::rc::Rc;
+
+/// See the module.
+pub(crate) struct SpaceKind {
+    roles: SpaceRoles,
+    node_keys: NodeKeyFilter,
+}
+
+impl SpaceKind {
+    pub(crate) const NAME: &str = "space";
+
+    pub(crate) fn new(others: Vec<Rc<dyn DatasetKind>>) -> Self {
+        Self { roles: SpaceRoles::new(others), node_keys: NodeKeyFilter::new() }
+    }
+
+    /// For a user's space it also stands for the space itself. Other spaces are never deleted.
+    fn rules_item(&self, view: &dyn DataView, space: &String) -> Option<Item> {
+        let summary = view.describe_space_rules(space);
+        let is_users = matches!(self.roles.role_of(space), SpaceRole::User) && space != DEFAULT_SPACE;
+        (!summary.is_empty() || (is_users && view.space_names().contains(space))).then(|| Item {
+            class: ItemClass::Metadata,
+            name: b"rules".to_vec(),
+            digest: Sha256::digest(&summary).into(),
+            summary,
+            ..Item::default()
+        })
+    }
+
+    fn require_plain(&self, space: &str) -> Result<(), Error> {
+        Err(refusal(match self.roles.role_of(space) {
+            _ if !is_space_name(space) => format!("no space can have this name: {space}"),
+            SpaceRole::Datasets(kind) => {
+                format!("the keys of the space {space} depend on each other: select its data with --{kind}")
+            }
+            SpaceRole::Kept => {
+                format!("the space {space} belongs to the running cluster, and stays as it is")
+            }
+            SpaceRole::User | SpaceRole::Service(_) => return Ok(()),
+        }))
+    }
+}
+
+impl DatasetKind for SpaceKind {
+    fn name(&self) -> &'static str {
+        Self::NAME
+    }
+
+    fn owns_space(&self, _space: &str) -> bool {
+        false
+    }
+
+    fn needs_key(&self, selection: Option<&Selection>, space: &str, key: &[u8]) -> bool {
+        match selection {
+            Some(selection) => selection.dataset == space && selection.items.includes(key),
+            None => self.roles.role_of(space).is_plain(),
+        }
+    }
+
+    fn list_datasets<'a>(&'a self, view: &'a dyn DataView) -> DataFuture<'a, Vec<String>> {
+        let mut names = view.space_names();
+        names.retain(|name| self.roles.role_of(name).is_plain());
+        Box::pin(ready(Ok(names)))
+    }
+
+    fn list_items<'a>(&'a self, view: &'a dyn DataView, selection: &'a Selection) -> DataStream<'a, Item> {
+        let space = &selection.dataset;
+        let records = match &selection.items {
+            ItemFilter::Exact(key) => {
+                stream::once(view.get(space, key)).filter_map(|found| ready(found.transpose())).boxed_local()
+            }
+            items => view.scan(space, items.prefix()),
+        };
+        let (plain, now_ms) = (self.roles.role_of(space).declaration(), view.time().unix_ms);
+        let is_omitted = move |record: &ViewRecord| {
+            self.node_keys.is_node_key(space, &record.key)
+                || plain.is_some_and(|plain| plain.is_live_key(&record.key))
+                || matches!(record.expiry, Expiry::At(at_ms) if at_ms <= now_ms)
+        };
+        let keys = records
+            .try_filter(move |record| ready(!is_omitted(record)))
+            .map_ok(move |record| key_item(record, plain));
+        let rules = self.rules_item(view, space).filter(|_| selection.items == ItemFilter::All);
+        Box::pin(stream::iter(rules.map(Ok)).chain(keys))
+    }
+
+    fn read_item<'a>(
+        &'a self,
+        view: &'a dyn DataView,
+        dataset: &'a str,
+        item: &'a Item,
+    ) -> DataStream<'a, Bytes> {
+        Box::pin(stream::once(async move {
+            if item.class == ItemClass::Metadata {
+                return Ok(Bytes::from(item.summary.clone()));
+            }
+            let missing =
+                || Error::new(Code::NotFound, format!("there is no key {}", item.name.escape_ascii()));
+            view.get(dataset, &item.name).await?.map(|record| record.value).ok_or_else(missing)
+        }))
+    }
+
+    /// A live holder keeps its key. A key that had a holder in the backup only fills a gap, and only if it will expire.
+    fn is_left_alone(&self, change: &ItemChange) -> bool {
+        let [wanted, current] =
+            [&change.wanted, &change.current].map(|item| item.as_ref().map(|item| item.expiry));
+        matches!(
+            (wanted, current),
+            (_, Some(Expiry::Lease(_))) | (Some(Expiry::Lease(_)), Some(_)) | (Some(Expiry::Lease(0)), None)
+        )
+    }
+
+    fn check_restore<'a>(&'a self, restore: &'a DatasetRestore<'a>) -> DataFuture<'a, Vec<String>> {
+        Box::pin(async move {
+            let space = &restore.destination.dataset;
+            self.require_plain(&restore.source.dataset)?;
+            self.require_plain(space)?;
+            let is_whole = restore.replaces && restore.destination.items == ItemFilter::All;
+            if !is_whole && new_restore_plans().iter().any(|plan| plan.covers(space)) {
+                return Err(refusal(format!(
+                    "the keys of the space {space} depend on each other: restore all of it, with --replace"
+                )));
+            }
+            check_sizes(restore).await.map(|()| Vec::new())
+        })
+    }
+
+    fn restore<'a>(
+        &'a self,
+        restore: &'a DatasetRestore<'a>,
+        writer: &'a dyn DatasetWriter,
+    ) -> DataFuture<'a, ()> {
+        let plain = self.roles.role_of(&restore.destination.dataset).declaration();
+        Box::pin(async move { SpaceWriter::new(restore, writer, plain).apply_changes().await })
+    }
+}
+
+fn key_item(ViewRecord { key, value, expiry, .. }: ViewRecord, plain: Option<PlainSpace>) -> Item {
+    let is_held = plain.and_then(|plain| plain.is_held).is_some_and(|is_held| is_held(&key, &value));
+    Item {
+        name: key,
+        bytes: value.len() as u64,
+        digest: Sha256::digest(&value).into(),
+        expiry: if is_held { Expiry::Lease(0) } else { expiry },
+        ..Item::default()
+    }
+}
+
+/// A new prefix may make a key empty or too long, and the backup's cluster may have allowed larger values.
+async fn check_sizes(restore: &DatasetRestore<'_>) -> Result<(), Error> {
+    let limits = &restore.client.cached_cluster().limits;
+    let mut changes = restore.changes.read_changes();
+    while let Some(ItemChange { name, wanted, .. }) = changes.try_next().await? {
+        if let Some(item) = wanted
+            && (name.is_empty()
+                || name.len() > limits.key_bytes_max
+                || item.bytes > limits.value_bytes_max as u64)
+        {
+            return Err(refusal(format!(
+                "the cluster takes keys of 1 to {} bytes and values of up to {}, and so cannot store \"{}\"",
+                limits.key_bytes_max,
+                limits.value_bytes_max,
+                name.escape_ascii()
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn refusal(why: String) -> Error {
+    Error::new(Code::BadRequest, why)
+}

@@ -1,0 +1,211 @@
+//! Applies the changes of one space in fenced transactions, so that a superseded run writes nothing.
+//!
+//! Clients go on meanwhile. Their plain writes may be overwritten, but a lock that one has taken since the comparison must stay. So
+//! each attempt looks at its keys again, and creates a key only if it is still absent.
+
+use crate::kinds::new_restore_plans;
+use client::{Client, Transaction, Value, WritePrecondition};
+use futures_util::future::try_join_all;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt, TryStreamExt};
+use operations::KeyLifetime;
+use proto::{Code, Error, IntoError};
+use service_host::RestorePlan;
+use service_host::dataset::{
+    DatasetRestore, DatasetWriter, Expiry, ItemChange, ItemClass, PlainSpace, ViewRecord,
+};
+use std::time::Duration;
+
+/// The limits of one transaction, which one key may exceed. A key takes two of its 1,024 conditions and actions.
+const BATCH_KEYS_MAX: usize = 500;
+const BATCH_BYTES_MAX: usize = 512 << 10;
+
+const BATCHES_IN_FLIGHT_MAX: usize = 8;
+
+/// How often a single key is tried while clients change it. A larger batch is halved instead.
+const CONFLICTS_MAX: u32 = 20;
+
+/// See the module.
+pub(super) struct SpaceWriter<'a> {
+    restore: &'a DatasetRestore<'a>,
+    writer: &'a dyn DatasetWriter,
+    keys: Client,
+    plain: Option<PlainSpace>,
+    plans: Vec<Box<dyn RestorePlan>>,
+    numbered_prefix: Option<&'static str>,
+}
+
+struct PendingKeyWrite {
+    change: ItemChange,
+    /// `None` deletes the key.
+    record: Option<ViewRecord>,
+}
+
+impl<'a> SpaceWriter<'a> {
+    pub(super) fn new(
+        restore: &'a DatasetRestore<'a>,
+        writer: &'a dyn DatasetWriter,
+        plain: Option<PlainSpace>,
+    ) -> Self {
+        let space = restore.destination.dataset.as_str();
+        let service = service_catalog::all_services().into_iter().find(|service| service.name() == space);
+        Self {
+            restore,
+            writer,
+            keys: writer.target().client.space(space),
+            plain,
+            plans: new_restore_plans().into_iter().filter(|plan| plan.covers(space)).collect(),
+            numbered_prefix: service.and_then(|service| service.version_numbered_prefix()),
+        }
+    }
+
+    pub(super) async fn apply_changes(&self) -> Result<(), Error> {
+        // A service's keys may refer to earlier ones, as a site does to its files, and its markers would make batches conflict.
+        let in_flight_max = if self.plain.is_some() { 1 } else { BATCHES_IN_FLIGHT_MAX };
+        let (mut changes, mut in_flight) = (self.restore.changes.read_changes(), FuturesUnordered::new());
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while let Some(change) = changes.try_next().await? {
+            if change.wanted.iter().chain(&change.current).any(|item| item.class == ItemClass::Metadata) {
+                self.writer.count_applied(&change);
+                continue;
+            }
+            let record = self.read_wanted(&change).await?;
+            let size = 2 * change.name.len() + record.as_ref().map_or(0, |record| record.value.len());
+            if batch.len() == BATCH_KEYS_MAX || bytes + size > BATCH_BYTES_MAX {
+                in_flight.push(self.write_batch(std::mem::take(&mut batch)));
+                bytes = 0;
+            }
+            if in_flight.len() == in_flight_max {
+                in_flight.next().await.transpose()?;
+            }
+            batch.push(PendingKeyWrite { change, record });
+            bytes += size;
+        }
+        in_flight.push(self.write_batch(batch));
+        in_flight.try_collect::<()>().await?;
+        self.raise_versions().await
+    }
+
+    async fn read_wanted(&self, change: &ItemChange) -> Result<Option<ViewRecord>, Error> {
+        let Some(item) = &change.wanted else { return Ok(None) };
+        let (space, key) = (&self.restore.destination.dataset, item.name.escape_ascii());
+        let found = self.restore.backup.get(&self.restore.source.dataset, &item.name).await?;
+        let mut record = found.ok_or_else(|| {
+            Error::new(Code::Internal, format!("the backup lists a key that it lacks: {key}"))
+        })?;
+        for plan in &self.plans {
+            let mut value = record.value.to_vec();
+            match plan.shift_times(space, &change.name, &mut value, &self.writer.target().gap) {
+                Ok(()) => record.value = value.into(),
+                Err(error) => self.writer.warn(&format!(
+                    "an unreadable key is restored as it is space={space:?} key={key} error={error}"
+                )),
+            }
+        }
+        Ok(Some(record))
+    }
+
+    async fn write_batch(&self, batch: Vec<PendingKeyWrite>) -> Result<(), Error> {
+        let mut pending = vec![(&batch[..], 0)];
+        while let Some((writes, conflicts)) = pending.pop() {
+            if writes.is_empty() || self.try_write(writes).await? {
+                continue;
+            }
+            match writes {
+                [write] if conflicts == CONFLICTS_MAX => return Err(contention_error(write)),
+                [_] => pending.push((writes, conflicts + 1)),
+                _ => pending.extend(writes.rchunks(writes.len().div_ceil(2)).map(|half| (half, 0))),
+            }
+        }
+        batch.iter().for_each(|write| self.writer.count_applied(&write.change));
+        Ok(())
+    }
+
+    /// Returns false if a client has changed one of the keys meanwhile.
+    async fn try_write(&self, writes: &[PendingKeyWrite]) -> Result<bool, Error> {
+        let conditions = try_join_all(writes.iter().map(|write| self.read_condition(write))).await;
+        let markers = self.plain.iter().flat_map(|plain| plain.change_markers);
+        let mut transaction = markers.fold(self.keys.transaction(), |all, marker| all.put(marker, ""));
+        for (write, condition) in writes.iter().zip(conditions.map_err(IntoError::into_error)?) {
+            transaction = match condition {
+                None => transaction,
+                Some(WritePrecondition::Any) => self.add_write(transaction, write),
+                Some(condition) => self.add_write(transaction.when(&write.change.name, condition), write),
+            };
+        }
+        self.commit(transaction).await
+    }
+
+    /// The condition for writing the key; `None` if it is left to its holder.
+    async fn read_condition(
+        &self,
+        write: &PendingKeyWrite,
+    ) -> Result<Option<WritePrecondition>, client::Error> {
+        let key = &write.change.name;
+        let had_holder =
+            write.record.as_ref().is_some_and(|record| matches!(record.expiry, Expiry::Lease(_)));
+        Ok(match (self.keys.key_lifetime(key).await?, self.plain.and_then(|plain| plain.is_held)) {
+            (None, _) => write.record.is_some().then_some(WritePrecondition::Absent),
+            (Some(lifetime), _) if had_holder || lifetime == KeyLifetime::Leased => None,
+            (Some(_), None) => Some(WritePrecondition::Any),
+            (Some(_), Some(is_held)) => {
+                let found = self.keys.get(key).await?;
+                found
+                    .as_ref()
+                    .is_none_or(|found| !is_held(key, &found.bytes))
+                    .then(|| Value::unchanged(found.as_ref()))
+            }
+        })
+    }
+
+    fn add_write(&self, transaction: Transaction, write: &PendingKeyWrite) -> Transaction {
+        let key = &write.change.name;
+        let Some(ViewRecord { value, expiry, .. }) = &write.record else { return transaction.delete(key) };
+        let ttl_ms = match *expiry {
+            Expiry::Never => return transaction.put(key, value),
+            Expiry::At(at_ms) => at_ms.saturating_sub(self.restore.backup.time().unix_ms),
+            Expiry::Lease(ttl_ms) => ttl_ms,
+        };
+        transaction.put_for(key, value, Duration::from_millis(ttl_ms))
+    }
+
+    /// Writes keys again until they have at least the versions that their service showed. A comparison does not see versions, so this
+    /// covers unchanged keys too.
+    async fn raise_versions(&self) -> Result<(), Error> {
+        let DatasetRestore { backup, source, destination, .. } = self.restore;
+        let Some(prefix) = self.numbered_prefix.filter(|_| source == destination) else { return Ok(()) };
+        let mut records = backup.scan(&source.dataset, prefix.as_bytes());
+        while let Some(ViewRecord { key, version, .. }) = records.try_next().await? {
+            while source.items.includes(&key)
+                && let Some(found) = self.keys.get(&key).await.map_err(IntoError::into_error)?
+                && found.version.0 < version
+            {
+                let unchanged = self.keys.transaction().when(&key, Value::unchanged(Some(&found)));
+                self.commit(unchanged.put(&key, &found.bytes)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the transaction is known to have held. Fails if this run has lost the restore.
+    async fn commit(&self, transaction: Transaction) -> Result<bool, Error> {
+        let target = self.writer.target();
+        match target.fenced(transaction).commit().await {
+            Ok(result) if result.held => return Ok(true),
+            // A node may have died. Writing the same again does no harm.
+            Ok(_) | Err(client::Error::Indeterminate { .. }) => {}
+            Err(error) => return Err(error.into_error()),
+        }
+        match target.fenced(self.keys.transaction()).commit().await.map_err(IntoError::into_error)?.held {
+            true => Ok(false),
+            false => Err(Error::new(Code::Unavailable, "another command has taken over the restore")),
+        }
+    }
+}
+
+fn contention_error(write: &PendingKeyWrite) -> Error {
+    Error::new(
+        Code::Unavailable,
+        format!("clients keep changing the key {}", write.change.name.escape_ascii()),
+    )
+}

@@ -1,0 +1,88 @@
+//! What a restore of parts refuses before it writes, apart from the kinds' own checks.
+
+use crate::datasets::backup_view::BackupView;
+use crate::datasets::compare::Comparison;
+use crate::datasets::expansion::{DatasetPair, find_datasets};
+use crate::datasets::selector::Selector;
+use crate::error::Error;
+use crate::kinds::{names_blobs, spaces_naming_blobs};
+use crate::observer::{Observer, Stage};
+use crate::restore::options::{RestoreOptions, TREE_KIND};
+use common::terminal_escape::escape_line;
+use futures_util::TryStreamExt;
+use proto::FormatLevel;
+use service_host::dataset::{ChangeList, DataView};
+
+pub(super) fn require_level(level: FormatLevel) -> Result<(), Error> {
+    let why = "this restore needs nodes of this release, and `flotilla upgrade finish`; until then, only whole spaces and trees \
+               can be restored, without --replace";
+    if level < FormatLevel::KEY_LIFETIMES { Err(Error::Failed(why.to_owned())) } else { Ok(()) }
+}
+
+/// Whether `--without-files` leaves it out.
+pub(super) fn has_blobs(pair: &DatasetPair) -> bool {
+    spaces_naming_blobs().any(|space| pair.kind.owns_space(space))
+}
+
+/// `--replace` deletes what did not exist at the backup's time, and must not take a gap in the backup for that.
+pub(super) async fn require_complete_backup(
+    options: &RestoreOptions,
+    backup: &BackupView,
+    cluster: &dyn DataView,
+) -> Result<(), Error> {
+    let manifest = backup.manifest();
+    let selected = find_datasets(&options.selectors, &[cluster]).await?;
+    let is_missing_tree = |pair: &DatasetPair| {
+        pair.kind.name() == TREE_KIND && manifest.missing_trees.contains(&pair.source.dataset)
+    };
+    if (manifest.is_partial() || manifest.lost_values.is_some() || selected.iter().any(is_missing_tree))
+        && let Some(missing) = manifest.describe_missing_keys()
+    {
+        return Err(Error::Failed(format!(
+            "{missing}; --replace would delete that data: use another backup, or --into-existing"
+        )));
+    }
+    let has_files = manifest.spaces.iter().any(|space| names_blobs(&space.name));
+    match selected.iter().find(|pair| has_blobs(pair)) {
+        Some(pair) if !has_files && !options.without_files => Err(Error::Failed(format!(
+            "the backup includes no files or topics, so --replace cannot put back the {pair}: --without-files restores the rest"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn require_empty_destinations(comparison: &Comparison) -> Result<(), Error> {
+    let Some(full) = comparison.datasets.iter().find(|changes| changes.current_contents > 0) else {
+        return Ok(());
+    };
+    let destination =
+        Selector::Dataset { kind: full.pair.kind.name(), selection: full.pair.destination.clone() };
+    Err(Error::Failed(format!(
+        "the cluster holds data at {destination}: --into-existing writes the backup's among it, --replace also deletes what the \
+         backup lacks, and --as NAME restores beside it"
+    )))
+}
+
+/// Reads every chunk that the changes need.
+pub(super) async fn verify_chunks(
+    comparison: &Comparison,
+    backup: &BackupView,
+    observer: &dyn Observer,
+) -> Result<(), Error> {
+    let progress = observer.begin_stage(Stage::VerifyFiles);
+    for dataset in comparison.datasets.iter().filter(|dataset| has_blobs(&dataset.pair)) {
+        let mut changes = dataset.read_changes();
+        while let Some(change) = changes.try_next().await? {
+            let Some(item) = change.wanted else { continue };
+            backup.verify_blobs(&item.blobs).await.map_err(|error| {
+                Error::Failed(format!(
+                    "cannot restore {} of the {}: {error}",
+                    escape_line(&item.name),
+                    dataset.pair
+                ))
+            })?;
+            progress.advance(1);
+        }
+    }
+    Ok(())
+}

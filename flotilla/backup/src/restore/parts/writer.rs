@@ -1,0 +1,79 @@
+//! The [`DatasetWriter`] of one run.
+
+use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT};
+use crate::cluster::connector::Context;
+use crate::cluster::space_list::fetch_latest_spaces;
+use crate::datasets::backup_view::BackupView;
+use crate::error::Error;
+use crate::observer::Progress;
+use crate::restore::blob_copy::BlobCopier;
+use crate::restore::checkpoint::RestoreOwnershipClaim;
+use crate::restore::spaces::create_space;
+use common::btree::CollectBTree;
+use futures_util::TryFutureExt;
+use kvserver::service::SpaceJson;
+use service_host::RestoreTarget;
+use service_host::chunks::Blob;
+use service_host::dataset::{DataFuture, DatasetWriter, ItemChange};
+use std::collections::BTreeSet;
+use tokio::sync::Mutex;
+
+/// See the module.
+pub(super) struct PartWriter<'a> {
+    context: &'a Context,
+    backup: &'a BackupView,
+    run: &'a RestoreOwnershipClaim,
+    target: RestoreTarget,
+    blobs: BlobCopier<'a>,
+    existing_spaces: Mutex<BTreeSet<String>>,
+    progress: Box<dyn Progress>,
+}
+
+impl<'a> PartWriter<'a> {
+    pub(super) async fn new(
+        context: &'a Context,
+        backup: &'a BackupView,
+        run: &'a RestoreOwnershipClaim,
+        target: RestoreTarget,
+        progress: Box<dyn Progress>,
+    ) -> Result<Self, Error> {
+        let spaces = fetch_latest_spaces(&target.client, context).await?;
+        let existing_spaces = Mutex::new(spaces.into_iter().map(|space| space.name).collect_set());
+        let blobs = BlobCopier::new(context, &target.client, backup);
+        Ok(Self { context, backup, run, target, blobs, existing_spaces, progress })
+    }
+
+    async fn create_if_missing(&self, name: &str, source: &str) -> Result<(), Error> {
+        let mut existing = self.existing_spaces.lock().await;
+        if !existing.contains(name) {
+            let rules = self.backup.manifest().spaces.iter().find(|space| space.name == source);
+            let space = SpaceJson { name: name.to_owned(), ..rules.cloned().unwrap_or_default() };
+            self.run.check_ownership().await?;
+            create_space(&AdminClient::new(self.context, DEFAULT_TIMEOUT), &space).await?;
+            existing.insert(space.name);
+        }
+        Ok(())
+    }
+}
+
+impl DatasetWriter for PartWriter<'_> {
+    fn target(&self) -> &RestoreTarget {
+        &self.target
+    }
+
+    fn ensure_space<'a>(&'a self, name: &'a str, source: &'a str) -> DataFuture<'a, ()> {
+        Box::pin(self.create_if_missing(name, source).map_err(Error::into_data_error))
+    }
+
+    fn copy_blob<'a>(&'a self, blob: Blob, owner: &'a [u8]) -> DataFuture<'a, Blob> {
+        Box::pin(self.blobs.copy_blob(self, blob, owner))
+    }
+
+    fn count_applied(&self, _change: &ItemChange) {
+        self.progress.advance(1);
+    }
+
+    fn warn(&self, message: &str) {
+        self.context.observer.warn(message);
+    }
+}
