@@ -1,5 +1,6 @@
 //! The files that make up a backup, and how they are written and read.
 
+pub(crate) mod checksums;
 pub(crate) mod damage;
 pub(crate) mod draft;
 mod gzip;

@@ -7,6 +7,7 @@ use crate::report::BackupReport;
 use crate::retention::DatedBackupsFolder;
 use crate::retention::order::SortedBackupList;
 use crate::store::path::{BackupPath, MANIFEST};
+use crate::store::point_name::group_generations;
 use common::sort::SortIndirect;
 use proto::ClusterId;
 use raftstore::{SystemClock, WallClockSource};
@@ -44,14 +45,27 @@ pub fn describe_backup(folder: &BackupPath) -> Result<BackupReport, Error> {
     })
 }
 
-/// The dated backups of `folder`, and of each subfolder that a schedule has named after its cluster's id; the latest in use last.
+/// `folder`, and each subfolder that a schedule has named after its cluster's id.
+pub(crate) fn with_cluster_folders(folder: &BackupPath) -> Result<Vec<BackupPath>, Error> {
+    let mut names = folder.entry_names().map_err(|error| folder.io_failure("use", error))?;
+    names.retain(|name| u128::from_str_radix(name, 16).is_ok_and(|id| ClusterId(id).to_string() == *name));
+    names.sort_unstable();
+    Ok([folder.clone()].into_iter().chain(names.iter().rev().map(|name| folder.join(name))).collect())
+}
+
+/// The dated backups of `folder` and of its clusters' subfolders; the latest in use last.
 fn list_timelines(folder: &BackupPath, observer: &dyn Observer) -> Result<Vec<SortedBackupList>, Error> {
-    let (own, now_ms) = (DatedBackupsFolder::new(folder, None, observer), SystemClock.now_ms());
-    let mut timelines = vec![own.list_in_order(now_ms)?];
-    for name in own.list_entry_names()? {
-        if u128::from_str_radix(&name, 16).is_ok_and(|id| ClusterId(id).to_string() == name) {
-            timelines.push(DatedBackupsFolder::new(folder.join(name), None, observer).list_in_order(now_ms)?);
-        }
+    let (mut timelines, mut points) = (Vec::new(), 0);
+    for path in with_cluster_folders(folder)? {
+        let dated = DatedBackupsFolder::new(path, None, observer);
+        points += group_generations(&dated.list_entry_names()?).len();
+        timelines.push(dated.list_in_order(SystemClock.now_ms())?);
+    }
+    if points > 0 {
+        let folder = folder.display();
+        observer.warn(&format!(
+            "{points} restore points are not shown: run `flotilla restore-point list {folder}`"
+        ));
     }
     timelines.sort_indirect_by_key(|it| it.newest().map(|backup| backup.manifest.taken_ms));
     Ok(timelines)

@@ -10,6 +10,7 @@ use crate::error::Error;
 use crate::format::manifest::{BackupManifest, CHAIN_MAX, StoredBackup};
 use crate::observer::Observer;
 use crate::store::path::{BackupPath, MANIFEST};
+use crate::store::point_name::PointName;
 use crate::store::s3::S3Folder;
 use base::{BaseBackup, warn_full_backup};
 use chain_verifier::{ChainVerifier, VerificationDepth};
@@ -17,7 +18,7 @@ use common::btree::CollectBTree;
 use common::path::parent_folder;
 use jiff::Timestamp;
 use order::{RankedBackup, SortedBackupList, is_dated_name};
-use removal::{REMOVED, is_absent, remove_unless_in_use};
+use removal::{REMOVED, is_absent, remove_if};
 use rollback::{pin_name, revision_ahead};
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -144,8 +145,10 @@ impl<'a> DatedBackupsFolder<'a> {
         let made =
             StoredBackup::open_backup(made).map_err(|_| Error::NewBackupDamaged(made.address.clone()))?;
         // `timeline` has already warned of those that cannot be read.
-        let (inaccessible, others): (Vec<&String>, Vec<_>) =
-            names.iter().filter(|name| !name.starts_with('.')).partition(|name| self.is_inaccessible(name));
+        let (inaccessible, others): (Vec<&String>, Vec<_>) = names
+            .iter()
+            .filter(|name| !name.starts_with('.') && PointName::parse(name).is_none())
+            .partition(|name| self.is_inaccessible(name));
         let readable =
             others.iter().filter_map(|name| StoredBackup::open_backup(self.folder.join(name)).ok());
         let (dated, mut staying): (Vec<_>, Vec<_>) = readable.partition(|backup| {
@@ -170,7 +173,7 @@ impl<'a> DatedBackupsFolder<'a> {
             return Ok(());
         }
         for backup in select(VerificationDepth::Checksums).await? {
-            if !remove_unless_in_use(backup, || Ok(()))? {
+            if !remove_if(backup, || Ok(true))? {
                 let name = backup.folder_name();
                 tracing::info!("{name} is being read and stays until the next backup is made");
             }
@@ -262,7 +265,7 @@ pub(crate) fn check_same_passphrase(timeline: &SortedBackupList) -> Result<(), E
 }
 
 /// Durably creates a folder and its parents.
-fn create_folders_durably(folder: &Path) -> io::Result<()> {
+pub(crate) fn create_folders_durably(folder: &Path) -> io::Result<()> {
     if folder.is_dir() {
         return Ok(());
     }

@@ -3,5 +3,6 @@
 pub(crate) mod address;
 pub(crate) mod encryption;
 pub(crate) mod path;
+pub(crate) mod point_name;
 pub(crate) mod s3;
 pub(crate) mod stream;

@@ -1,6 +1,6 @@
 //! A backup that is being written. It appears atomically: a local folder by a rename, one in a bucket by its manifest.
 
-use super::manifest::{BackupManifest, SEALED_MANIFEST, SUMS};
+use super::manifest::{BackupManifest, FORMAT_POINT, SEALED_MANIFEST, SUMS};
 use super::parts::PartChecksum;
 use crate::error::Error;
 use crate::store::encryption::EncryptionHeader;
@@ -20,6 +20,9 @@ use tempfile::TempDir;
 /// Only the owner may read a backup, since it holds all of the cluster's data.
 const MODE: u32 = 0o700;
 
+/// A local draft is named `.NAME.RANDOM.partial`.
+const PARTIAL: &str = ".partial";
+
 /// A backup being written; removed on drop.
 pub(crate) struct PartialBackupGuard {
     staging: DraftStaging,
@@ -31,7 +34,11 @@ pub(crate) struct PartialBackupGuard {
 
 enum DraftStaging {
     /// Beside the final path.
-    Local(TempDir),
+    Local {
+        partial: TempDir,
+        /// Tells the folder from one that a killed command has left.
+        _lock: Option<File>,
+    },
     /// At the final path.
     S3(Arc<S3FolderLock>),
 }
@@ -51,7 +58,9 @@ impl PartialBackupGuard {
             None => {
                 let partial = create_partial_folder(&final_path.address)?;
                 folder.address = partial.path().to_owned();
-                DraftStaging::Local(partial)
+                // Where a file system has no locks, no draft counts as abandoned either.
+                let lock = File::open(partial.path()).ok().filter(|folder| folder.lock_shared().is_ok());
+                DraftStaging::Local { partial, _lock: lock }
             }
         };
         let (encryption, key) = folder.passphrase.as_ref().map(|passphrase| passphrase.create_key()).unzip();
@@ -88,7 +97,12 @@ impl PartialBackupGuard {
     }
 
     fn try_commit(&mut self, manifest: &BackupManifest, mut files: Vec<PartChecksum>) -> io::Result<()> {
-        let mut text = serde_json::to_string_pretty(manifest)? + "\n";
+        let mut manifest = manifest.clone();
+        if let (Some(point), Some(name)) = (&mut manifest.point, self.final_path.point_name()) {
+            point.stored_bytes = self.folder.total_file_bytes(files.iter().map(|file| &file.name))?;
+            (manifest.format, manifest.taken) = (FORMAT_POINT, name.key.format_time());
+        }
+        let mut text = serde_json::to_string_pretty(&manifest)? + "\n";
         if let Some(header) = self.encryption.clone() {
             let sha256 = write_file(&self.folder.join(SEALED_MANIFEST), text.as_bytes())?;
             files.push(PartChecksum { name: SEALED_MANIFEST.to_owned(), sha256 });
@@ -100,7 +114,7 @@ impl PartialBackupGuard {
         write_file(&self.folder.join_plain(SUMS), sums.as_bytes())?;
         match &mut self.staging {
             DraftStaging::S3(lock) => lock.commit_manifest(text.into()),
-            DraftStaging::Local(partial) => {
+            DraftStaging::Local { partial, .. } => {
                 write_file(&self.folder.join_plain(MANIFEST), text.as_bytes())?;
                 File::open(partial.path())?.sync_all()?;
                 // The rename replaces only an empty folder.
@@ -110,6 +124,17 @@ impl PartialBackupGuard {
             }
         }
     }
+}
+
+/// The name that the local draft `name` gets when it is committed.
+pub(crate) fn draft_target(name: &str) -> Option<&str> {
+    Some(name.strip_prefix('.')?.strip_suffix(PARTIAL)?.rsplit_once('.')?.0)
+}
+
+/// Locks a local draft if its writer has died. An empty one may be too new to be locked.
+pub(crate) fn lock_abandoned_draft(path: &Path) -> io::Result<Option<File>> {
+    let (folder, has_files) = (File::open(path)?, std::fs::read_dir(path)?.next().is_some());
+    Ok((has_files && folder.try_lock().is_ok()).then_some(folder))
 }
 
 fn claim_s3_folder(folder: &S3Folder, place: &BackupPath) -> Result<Arc<S3FolderLock>, Error> {
@@ -134,7 +159,7 @@ fn create_partial_folder(place: &Path) -> Result<TempDir, Error> {
     };
     let prefix = format!(".{}.", name.to_string_lossy());
     let mut builder = tempfile::Builder::new();
-    builder.prefix(&prefix).suffix(".partial").permissions(Permissions::from_mode(MODE));
+    builder.prefix(&prefix).suffix(PARTIAL).permissions(Permissions::from_mode(MODE));
     builder
         .tempdir_in(parent_folder(place))
         .map_err(|error| Error::on_path("make a folder beside", place, error))

@@ -1,4 +1,4 @@
-//! A backup's folder: its manifest, its reference to a base backup, and its checksums.
+//! A backup's folder: its manifest, and its reference to a base backup.
 //!
 //! ```text
 //! monday/manifest.json   what it is
@@ -16,12 +16,13 @@ use crate::error::Error;
 use crate::kinds::names_blobs;
 use crate::store::encryption::EncryptionHeader;
 use crate::store::path::{BackupPath, MANIFEST};
-use crate::store::stream::{BackupFileReader, is_file_intact};
+use crate::store::point_name::{PointKey, PointName, group_generations};
+use crate::store::stream::BackupFileReader;
 use kvserver::machine::tree_revision_floor;
 use kvserver::service::{RateLimitsJson, SpaceJson};
 use proto::{SHARDS_MAX, ShardId, ShardSet};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
 use std::io;
 use std::num::NonZeroU64;
@@ -46,6 +47,12 @@ const FORMAT_ENCRYPTED: u32 = 4;
 
 /// The version with tree values of several records. Earlier releases refuse it, where they would cut those values short.
 pub(crate) const FORMAT_LONG_VALUES: u32 = 5;
+
+/// The version of restore points. Earlier releases refuse it: they would not find a base that compaction has rewritten.
+pub(crate) const FORMAT_POINT: u32 = 6;
+
+/// How often a point's chain is opened again, in case compaction has just replaced one of its links.
+const REOPENINGS_MAX: usize = 3;
 
 /// Maximum length of a chain of incremental backups; all are open while they are read.
 pub(crate) const CHAIN_MAX: usize = 100;
@@ -93,6 +100,9 @@ pub struct BackupManifest {
     /// The position among the folder's dated backups; `None` if not dated, or taken by an earlier build.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) position: Option<BackupOrderPosition>,
+    /// `None` unless it is a restore point.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) point: Option<PointPosition>,
     /// `None` if no file had chunks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) files: Option<BackupFileContents>,
@@ -126,9 +136,9 @@ pub(crate) struct BackupFileContents {
 }
 
 impl BackupManifest {
-    /// Its number among the dated backups of its folder.
+    /// Its number among the dated backups, or the restore points, of its folder.
     pub fn number(&self) -> Option<u64> {
-        self.position.as_ref().map(|position| position.number)
+        self.position.as_ref().map(|position| position.number).or(self.point.map(|point| point.number))
     }
 
     /// Whether the backup that it was read from needs a passphrase.
@@ -243,12 +253,30 @@ pub(crate) struct BackupOrderPosition {
     pub(crate) unnumbered: Vec<String>,
 }
 
+/// A restore point's place in its folder.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PointPosition {
+    /// One more than the highest number in the folder when the point began.
+    pub(crate) number: u64,
+    /// Its time for retention, which leaves out outages and jumps of the clock.
+    pub(crate) recorded_ms: u64,
+    /// The size of this generation's parts and packs. The commit sets it.
+    pub(crate) stored_bytes: u64,
+}
+
 /// A reference to a base backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BaseBackupRef {
     pub(crate) id: String,
     /// Its path, relative to this backup's parent folder.
     pub folder: PathBuf,
+}
+
+impl BaseBackupRef {
+    /// `None` unless the base is a restore point in the same folder. Any generation of that point serves.
+    pub(crate) fn point_name(&self) -> Option<PointName> {
+        PointName::parse(self.folder.to_str()?)
+    }
 }
 
 /// An existing backup.
@@ -260,24 +288,63 @@ pub(crate) struct StoredBackup {
     pub(crate) _lock: Option<Arc<File>>,
 }
 
+type GenerationListing = BTreeMap<PointKey, Vec<PointName>>;
+
 impl StoredBackup {
-    /// Reads the manifest of the backup in `folder`.
+    /// Reads the manifest of the backup in `folder`. A restore point is also found by a name that compaction has removed.
     ///
     /// # Errors
     /// If it is missing or damaged.
     pub(crate) fn open_backup(folder: impl Into<BackupPath>) -> Result<Self, Error> {
         let folder: BackupPath = folder.into();
+        Self::open_exactly(folder.clone()).or_else(|error| match folder.point_name() {
+            Some(name) => Self::open_point(&folder, name.key, &mut None),
+            None => Err(error),
+        })
+    }
+
+    /// Opens the current generation of the point `key`, which was at `path`. `listing` caches the generations in that folder.
+    fn open_point(
+        path: &BackupPath,
+        key: PointKey,
+        listing: &mut Option<GenerationListing>,
+    ) -> Result<Self, Error> {
+        let parent = path.parent();
+        let listing = match listing {
+            Some(listing) => listing,
+            None => {
+                let entries = parent.entry_names().map_err(|error| parent.io_failure("list", error))?;
+                listing.insert(group_generations(&entries))
+            }
+        };
+        let mut failure = Error::Failed(format!("there is no backup in {}", path.display()));
+        for name in listing.get(&key).into_iter().flatten() {
+            match Self::open_exactly(parent.join(name.to_string())) {
+                Ok(point) => return Ok(point),
+                Err(error) => failure = error,
+            }
+        }
+        Err(failure)
+    }
+
+    /// Reads the manifest in `folder`, and looks for no other generation.
+    pub(crate) fn open_exactly(folder: BackupPath) -> Result<Self, Error> {
         let path = folder.join(MANIFEST);
         let text = path.read_plain_file().map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => Error::Failed(format!("there is no backup in {}", folder.display())),
             _ => path.io_failure("read", error),
         })?;
+        Self::parse_manifest(folder, &text)
+    }
+
+    /// The backup in `folder`, whose manifest is `text`.
+    pub(crate) fn parse_manifest(folder: BackupPath, text: &[u8]) -> Result<Self, Error> {
+        let path = folder.join(MANIFEST);
         let damaged = |why: String| Error::Failed(format!("{} is damaged: {why}", path.display()));
         let manifest: BackupManifest =
-            serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
-        if !(FORMAT..=FORMAT_LONG_VALUES).contains(&manifest.format) {
-            let why =
-                format!("has format {}, this build reads {FORMAT} to {FORMAT_LONG_VALUES}", manifest.format);
+            serde_json::from_slice(text).map_err(|error| damaged(error.to_string()))?;
+        if !(FORMAT..=FORMAT_POINT).contains(&manifest.format) {
+            let why = format!("has format {}, this build reads {FORMAT} to {FORMAT_POINT}", manifest.format);
             return Err(Error::Failed(format!("{} {why}", path.display())));
         }
         let is_name = |name: &String| {
@@ -294,6 +361,11 @@ impl StoredBackup {
         self.folder.file_name()
     }
 
+    /// How a backup in the same folder refers to it.
+    pub(crate) fn sibling_reference(&self) -> BaseBackupRef {
+        BaseBackupRef { id: self.manifest.id.clone(), folder: self.folder_name().into() }
+    }
+
     /// See [`BackupOrderPosition::number`].
     pub(crate) fn number(&self) -> Option<u64> {
         self.manifest.number()
@@ -304,12 +376,24 @@ impl StoredBackup {
     /// # Errors
     /// If an ancestor is missing, or the passphrase does not fit.
     pub(crate) fn lock_with_ancestors(self) -> Result<Vec<Self>, Error> {
-        match self.available_chain() {
-            (chain, None) => {
-                chain.into_iter().map(|backup| backup.apply_passphrase()?.lock_shared()).collect()
+        self.map_chain(&|backup| backup.apply_passphrase()?.lock_shared())
+    }
+
+    /// The backup and its ancestors, latest first, each passed through `prepare`.
+    pub(crate) fn map_chain(self, prepare: &dyn Fn(Self) -> Result<Self, Error>) -> Result<Vec<Self>, Error> {
+        let attempt = |backup: Self| -> Result<Vec<Self>, Error> {
+            match backup.available_chain() {
+                (chain, None) => chain.into_iter().map(prepare).collect(),
+                (_, Some(missing)) => Err(missing),
             }
-            (_, Some(missing)) => Err(missing),
+        };
+        let path = self.folder.clone();
+        let Some(name) = path.point_name() else { return attempt(self) };
+        let mut chain = attempt(self);
+        for _ in 0..REOPENINGS_MAX {
+            chain = chain.or_else(|_| Self::open_point(&path, name.key, &mut None).and_then(attempt));
         }
+        chain
     }
 
     /// Its folder, with the key if it is encrypted.
@@ -352,7 +436,16 @@ impl StoredBackup {
         })
     }
 
-    fn lock_shared(mut self) -> Result<Self, Error> {
+    /// Keeps other commands from removing this one backup.
+    pub(crate) fn lock_shared(self) -> Result<Self, Error> {
+        let locked = self.take_shared_lock()?;
+        // A removal may have ended just before the lock was taken.
+        let path = locked.folder.join(MANIFEST);
+        path.read_plain_file().map_err(|error| path.io_failure("read", error))?;
+        Ok(locked)
+    }
+
+    fn take_shared_lock(mut self) -> Result<Self, Error> {
         if let Some(remote) = self.folder.s3_folder() {
             // Credentials that may only read still restore.
             let lock =
@@ -375,6 +468,15 @@ impl StoredBackup {
         Ok(Self { _lock: Some(Arc::new(file)), ..self })
     }
 
+    /// Whether another command holds a lock on it.
+    pub(crate) fn is_in_use(&self) -> Result<bool, Error> {
+        let is_locked = match self.folder.s3_folder() {
+            Some(remote) => remote.is_locked(),
+            None => self.lock_to_remove().map(|lock| lock.is_none()),
+        };
+        is_locked.map_err(|error| self.folder.io_failure("lock", error))
+    }
+
     /// Locks a local backup for removal; `None` if another command is reading it.
     ///
     /// # Errors
@@ -389,9 +491,9 @@ impl StoredBackup {
 
     /// The backup and the ancestors that can be found, and the error that ended the chain.
     pub(crate) fn available_chain(self) -> (Vec<Self>, Option<Error>) {
-        let mut chain = vec![self];
+        let (mut chain, mut listing) = (vec![self], None);
         loop {
-            match chain[chain.len() - 1].open_base() {
+            match chain[chain.len() - 1].open_base(&mut listing) {
                 None => return (chain, None),
                 Some(Ok(earlier)) if chain.len() < CHAIN_MAX => chain.push(earlier),
                 Some(Ok(earlier)) => {
@@ -404,13 +506,17 @@ impl StoredBackup {
     }
 
     /// The base backup, if any.
-    fn open_base(&self) -> Option<Result<Self, Error>> {
+    fn open_base(&self, listing: &mut Option<GenerationListing>) -> Option<Result<Self, Error>> {
         let since = self.manifest.since.as_ref()?;
         let folder = self.folder.parent().join(&since.folder);
         let missing = |why: &dyn std::fmt::Display| {
             Error::Failed(format!("{} builds on {}: {why}", self.folder.display(), folder.display()))
         };
-        Some(match Self::open_backup(&folder) {
+        let base = match since.point_name() {
+            Some(name) => Self::open_point(&folder, name.key, listing),
+            None => Self::open_backup(&folder),
+        };
+        Some(match base {
             Ok(earlier) if earlier.manifest.id == since.id => Ok(earlier),
             Ok(_) => Err(missing(&"it has been replaced by another backup")),
             Err(failure) => Err(missing(&failure)),
@@ -420,46 +526,6 @@ impl StoredBackup {
     /// Its entries.
     pub(crate) fn read_entries(&self) -> BackupPartReader {
         BackupPartReader::new(self.manifest.parts.iter().map(|name| self.folder.join(name)).collect())
-    }
-
-    /// Verifies the files' checksums one by one, yielding each file's problem, if any.
-    ///
-    /// # Errors
-    /// If the checksums cannot be read.
-    pub(crate) fn verify_files(
-        &self,
-        with_packs: bool,
-    ) -> Result<impl Iterator<Item = Option<String>>, Error> {
-        let path = self.folder.join(SUMS);
-        let bytes = path.read_plain_file().map_err(|error| path.io_failure("read", error))?;
-        let text = String::from_utf8_lossy(&bytes);
-        let lines = text.lines().filter_map(|line| line.split_once("  "));
-        let sums: HashMap<String, String> =
-            lines.map(|(sum, name)| (name.to_owned(), sum.to_owned())).collect();
-        let data = self.manifest.parts.iter().chain(self.manifest.pack_names().filter(move |_| with_packs));
-        let sealed = self.manifest.encryption.as_ref().map(|_| SEALED_MANIFEST);
-        let names = [MANIFEST].into_iter().chain(sealed).chain(data.map(String::as_str));
-        Ok(names.map(move |name| match sums.get(name) {
-            Some(sum) => self.verify_file(name, sum),
-            None => Some(format!("{} is damaged: it lacks the checksum of {name}", path.display())),
-        }))
-    }
-
-    /// Whether `manifest.json` is what was written.
-    pub(crate) fn has_intact_manifest(&self) -> bool {
-        self.verify_files(false).is_ok_and(|mut problems| problems.next().flatten().is_none())
-    }
-
-    fn verify_file(&self, name: &str, sum: &str) -> Option<String> {
-        let path = if name == MANIFEST { self.folder.join_plain(name) } else { self.folder.join(name) };
-        match is_file_intact(&path, sum) {
-            Ok(true) => None,
-            Ok(false) => Some(format!("{} is damaged: it is not what was written", path.display())),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                Some(format!("{} is missing", path.display()))
-            }
-            Err(error) => Some(format!("{} cannot be read: {error}", path.display())),
-        }
     }
 }
 

@@ -98,6 +98,13 @@ impl PackEntryHeader {
     }
 }
 
+impl PackEntryHeader {
+    /// Adds the chunk's identity and checksum to `digest`.
+    pub(crate) fn add_to_digest(&self, digest: &mut Sha256) {
+        digest.update(proto::encode(&(self.blob, self.number, self.sha256)));
+    }
+}
+
 /// Reads one pack.
 pub(crate) struct PackReader {
     path: BackupPath,

@@ -23,7 +23,12 @@ impl BaseBackup {
     /// # Errors
     /// If it or an ancestor is missing.
     pub(crate) fn open_user_specified(folder: &BackupPath) -> Result<Self, Error> {
-        Ok(Self { chain: StoredBackup::open_backup(folder)?.lock_with_ancestors()?, is_latest: false })
+        let base = StoredBackup::open_backup(folder)?;
+        if base.manifest.point.is_some() {
+            let why = "is a restore point, which its retention rule will remove: --since must name a backup";
+            return Err(Error::Invalid(format!("{} {why}", folder.display())));
+        }
+        Ok(Self { chain: base.lock_with_ancestors()?, is_latest: false })
     }
 
     pub(crate) fn from_latest_chain(chain: Vec<StoredBackup>) -> Self {

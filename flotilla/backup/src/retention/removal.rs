@@ -3,16 +3,28 @@
 use crate::error::Error;
 use crate::format::manifest::{SEALED_MANIFEST, SUMS, StoredBackup};
 use crate::store::path::{BackupPath, MANIFEST};
+use crate::store::point_name::{PointName, group_generations};
 use crate::store::s3::S3Folder;
 use common::btree::CollectBTree;
+use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 
 /// Suffix of a backup that is being removed; its name also starts with a dot.
 pub(crate) const REMOVED: &str = ".removed";
 
-/// Deletes the backup in `folder`. An encrypted one needs no passphrase.
+/// Deletes the backup in `folder`, or all generations of a restore point. An encrypted one needs no passphrase.
 pub fn delete_backup(folder: &BackupPath) -> Result<(), Error> {
+    let Some(name) = folder.point_name() else { return delete_folder(folder) };
+    let parent = folder.parent();
+    let entries = parent.entry_names().map_err(|error| parent.io_failure("list", error))?;
+    let generations = group_generations(&entries).remove(&name.key).unwrap_or_else(|| vec![name]);
+    let paths = generations.iter().rev().map(|name| parent.join(name.to_string()));
+    let finished = Vec::from_iter(paths.filter(|path| !lacks_file(path, MANIFEST)));
+    if finished.is_empty() { delete_folder(folder) } else { finished.iter().try_for_each(delete_folder) }
+}
+
+fn delete_folder(folder: &BackupPath) -> Result<(), Error> {
     // A trailing slash would hide a link.
     let plain_path = folder.address.components().as_path();
     if folder.bucket.is_none() && (plain_path.file_name().is_none() || plain_path.is_symlink()) {
@@ -22,39 +34,47 @@ pub fn delete_backup(folder: &BackupPath) -> Result<(), Error> {
     if lacks_file(folder, MANIFEST) {
         return Err(Error::Missing(format!("there is no backup in {}", folder.display())));
     }
-    let backup = StoredBackup::open_backup(folder)?;
+    let backup = StoredBackup::open_exactly(folder.clone())?;
     check_has_only_own_files(&backup)?;
-    match remove_unless_in_use(&backup, || check_is_no_base(&backup))? {
+    match remove_if(&backup, || check_is_no_base(&backup).map(|()| true))? {
         true => Ok(()),
         false => Err(folder.io_failure("delete", "another command is reading it")),
     }
 }
 
-/// Removes a backup if `check` passes; `false` if another command is reading it. The lock is tested before `check`, because an
-/// incremental backup holds its base until it becomes visible itself.
-pub(crate) fn remove_unless_in_use(
+/// Removes a backup if no other command is reading it and `check` agrees, and returns whether it did. The lock is tested before
+/// `check`, because an incremental backup holds its base until it becomes visible itself.
+pub(crate) fn remove_if(
     backup: &StoredBackup,
-    check: impl FnOnce() -> Result<(), Error>,
+    check: impl FnOnce() -> Result<bool, Error>,
 ) -> Result<bool, Error> {
     let failure = |error: io::Error| backup.folder.io_failure("delete", error);
     if let Some(remote) = backup.folder.s3_folder() {
-        if remote.is_locked().map_err(failure)? {
+        if remote.is_locked().map_err(failure)? || !check()? {
             return Ok(false);
         }
-        check()?;
         return remote.remove_unless_locked().map_err(failure);
     }
     let Some(_lock) = backup.lock_to_remove().map_err(failure)? else { return Ok(false) };
-    check()?;
+    if !check()? {
+        return Ok(false);
+    }
     let aside = path_during_removal(&backup.folder);
     std::fs::rename(&backup.folder.address, &aside).map_err(failure)?;
-    std::fs::remove_dir_all(&aside).map_err(failure)?;
+    // After a power failure, the backup must not come back without its files or its base.
+    File::open(backup.folder.parent().address).and_then(|parent| parent.sync_all()).map_err(failure)?;
+    ignore_absence(std::fs::remove_dir_all(&aside)).map_err(failure)?;
     Ok(true)
 }
 
 /// Whether the error proves that a path does not exist.
 pub(crate) fn is_absent(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
+}
+
+/// Counts a removal as done if the path was gone already.
+pub(crate) fn ignore_absence(removal: io::Result<()>) -> io::Result<()> {
+    removal.or_else(|error| if is_absent(&error) { Ok(()) } else { Err(error) })
 }
 
 fn lacks_file(folder: &BackupPath, name: &str) -> bool {
@@ -68,8 +88,7 @@ fn path_during_removal(folder: &BackupPath) -> PathBuf {
 fn finish_interrupted_removal(folder: &BackupPath) -> io::Result<()> {
     match folder.s3_folder() {
         Some(remote) => remote.remove_if_abandoned(),
-        None => std::fs::remove_dir_all(path_during_removal(folder))
-            .or_else(|error| if is_absent(&error) { Ok(()) } else { Err(error) }),
+        None => ignore_absence(std::fs::remove_dir_all(path_during_removal(folder))),
     }
 }
 
@@ -89,7 +108,9 @@ fn check_is_no_base(base: &StoredBackup) -> Result<(), Error> {
     let names = parent.entry_names().map_err(|error| parent.io_failure("list", error))?;
     // Only root may read the `lost+found` of a backup disk.
     let is_leftover = |name: &str| name == "lost+found" || (name.starts_with('.') && name.ends_with(REMOVED));
-    for name in names.iter().filter(|name| !is_leftover(name)) {
+    // Restore points build only on each other.
+    let is_unrelated = |name: &str| base.manifest.point.is_none() && PointName::parse(name).is_some();
+    for name in names.iter().filter(|name| !is_leftover(name) && !is_unrelated(name)) {
         let sibling = parent.join(name);
         let why = match StoredBackup::open_backup(&sibling).map(|backup| backup.manifest.since) {
             Ok(Some(since)) if since.id == base.manifest.id => {

@@ -10,9 +10,12 @@ use crate::format::manifest::{BackupManifest, StoredBackup};
 const PIN_TEXT: &str =
     "This backup has writes that a rolled-back cluster lacked. --keep leaves it while this file exists.\n";
 
+/// The suffix of a pin; its name also starts with a dot.
+pub(crate) const PINNED: &str = ".pinned";
+
 /// The name of the file beside `backup` that pins it.
 pub(crate) fn pin_name(backup: &StoredBackup) -> String {
-    format!(".{}.pinned", backup.folder_name())
+    format!(".{}{PINNED}", backup.folder_name())
 }
 
 /// Fails if some of the `earlier` backups have writes that the `snapshot` lacks, and pins those. They were complete before the

@@ -17,7 +17,7 @@ use common::hex;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::num::NonZeroU32;
-use std::sync::OnceLock;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The plaintext of a full segment, and its size in the file.
 pub(crate) const SEGMENT_BYTES: usize = 64 << 10;
@@ -27,6 +27,9 @@ const ITERATIONS: NonZeroU32 = NonZeroU32::new(if cfg!(test) { 2 } else { 600_00
 
 /// Bounds the time that a damaged header can cost.
 const ITERATIONS_MAX: u32 = 20_000_000;
+
+/// A folder has several salts only if writers began it at the same time.
+const MASTER_KEYS_MAX: usize = 16;
 
 /// What derives a backup's key from its passphrase. The salt and the nonce are used as text.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,8 +44,8 @@ pub(crate) struct EncryptionHeader {
 /// A passphrase. It has no `Debug`, so that no log shows it.
 pub(crate) struct Passphrase {
     text: String,
-    /// The first master key with its salt. New backups reuse it, so that a chain costs one derivation.
-    master: OnceLock<(String, hmac::Key)>,
+    /// The master keys with their salts. New backups reuse the first, so that a chain costs one derivation.
+    masters: Mutex<Vec<(String, hmac::Key)>>,
 }
 
 /// The key of one backup.
@@ -53,12 +56,12 @@ pub(crate) struct FileCipher(LessSafeKey);
 
 impl Passphrase {
     pub(crate) fn new(text: String) -> Self {
-        Self { text, master: OnceLock::new() }
+        Self { text, masters: Mutex::default() }
     }
 
     /// The key of a new backup.
     pub(crate) fn create_key(&self) -> (EncryptionHeader, BackupKey) {
-        let salt = self.master.get().map_or_else(random_hex, |(salt, _)| salt.clone());
+        let salt = self.master_keys().first().map_or_else(random_hex, |(salt, _)| salt.clone());
         let header =
             EncryptionHeader { salt, iterations: ITERATIONS, nonce: random_hex(), check: String::new() };
         let key = self.derive_backup_key(&header);
@@ -69,6 +72,10 @@ impl Passphrase {
     pub(crate) fn open_key(&self, header: &EncryptionHeader) -> Option<BackupKey> {
         let key = (header.iterations.get() <= ITERATIONS_MAX).then(|| self.derive_backup_key(header));
         key.filter(|key| key.check_value() == header.check)
+    }
+
+    fn master_keys(&self) -> MutexGuard<'_, Vec<(String, hmac::Key)>> {
+        self.masters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn derive_backup_key(
@@ -86,9 +93,16 @@ impl Passphrase {
             );
             hmac::Key::new(hmac::HMAC_SHA256, &key)
         };
+        let (mut masters, is_cacheable) = (self.master_keys(), *iterations == ITERATIONS);
         let cached =
-            (*iterations == ITERATIONS).then(|| self.master.get_or_init(|| (salt.clone(), derive())));
-        let master = cached.filter(|(known, _)| known == salt).map_or_else(derive, |(_, key)| key.clone());
+            masters.iter().find(|(known, _)| is_cacheable && known == salt).map(|(_, key)| key.clone());
+        let master = cached.unwrap_or_else(|| {
+            let key = derive();
+            if is_cacheable && masters.len() < MASTER_KEYS_MAX {
+                masters.push((salt.clone(), key.clone()));
+            }
+            key
+        });
         BackupKey(hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&master, nonce.as_bytes()).as_ref()))
     }
 }

@@ -1,6 +1,7 @@
 //! The address of a backup's folder or file, on this machine or in a bucket, with what it takes to read it.
 
 use super::encryption::{BackupKey, FileCipher, Passphrase};
+use super::point_name::PointName;
 use super::s3::{S3Bucket, S3Folder, S3FolderLock};
 use crate::error::Error;
 use bytes::Bytes;
@@ -61,6 +62,11 @@ impl BackupPath {
         self.address.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }
 
+    /// `None` unless it is the folder of a restore point.
+    pub(crate) fn point_name(&self) -> Option<PointName> {
+        PointName::parse(&self.file_name())
+    }
+
     /// The address as it holds in any working directory.
     pub(crate) fn absolute_address(&self) -> String {
         let absolute = std::path::absolute(&self.address).ok().filter(|_| self.bucket.is_none());
@@ -95,6 +101,11 @@ impl BackupPath {
         }
     }
 
+    /// The same path with a new client of its bucket, which no earlier outage or abort affects.
+    pub(crate) fn reconnected(&self) -> Self {
+        Self { bucket: self.bucket.as_ref().map(|bucket| Arc::new(bucket.reconnected())), ..self.clone() }
+    }
+
     pub(crate) fn file_cipher(&self) -> Option<FileCipher> {
         Some(self.key.as_ref()?.file_cipher(&self.file_name()))
     }
@@ -113,6 +124,10 @@ impl BackupPath {
     /// Reads a small file that is never encrypted.
     pub(crate) fn read_plain_file(&self) -> io::Result<Bytes> {
         match &self.bucket {
+            // Points come and go while a process runs, so a cache would grow and go stale.
+            Some(bucket) if self.parent().point_name().is_some() => {
+                bucket.run_blocking(bucket.get_uncached_object(&self.object_key()))
+            }
             Some(bucket) => bucket.run_blocking(bucket.get_small_object(&self.object_key())),
             None => std::fs::read(&self.address).map(Bytes::from),
         }
@@ -126,6 +141,22 @@ impl BackupPath {
         std::fs::write(&self.address, text)?;
         File::open(&self.address)?.sync_all()?;
         File::open(parent_folder(&self.address))?.sync_all()
+    }
+
+    pub(crate) fn remove_plain_file(&self) -> io::Result<()> {
+        match &self.bucket {
+            Some(bucket) => bucket.run_blocking(bucket.delete_object(&self.object_key())),
+            None => std::fs::remove_file(&self.address),
+        }
+    }
+
+    /// The stored size of these files of this folder.
+    pub(crate) fn total_file_bytes<'a>(&self, names: impl Iterator<Item = &'a String>) -> io::Result<u64> {
+        let Some(folder) = self.s3_folder() else {
+            return names.map(|name| self.address.join(name).metadata().map(|file| file.len())).sum();
+        };
+        let sizes = folder.list_entries()?.files;
+        Ok(names.filter_map(|name| sizes.get(name)).sum())
     }
 
     /// Whether this folder has all these files.

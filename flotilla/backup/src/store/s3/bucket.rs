@@ -53,6 +53,12 @@ impl S3Bucket {
         }
     }
 
+    /// Another client of the same bucket.
+    pub(crate) fn reconnected(&self) -> Self {
+        let _runtime = self.runtime.enter();
+        Self::new(self.transport.endpoint.clone(), self.transport.observer.clone())
+    }
+
     pub(super) fn warn(&self, message: &str) {
         self.transport.observer.warn(message);
     }
@@ -114,11 +120,15 @@ impl S3Bucket {
         self.transport.send_action(bucket.get_object(Some(credentials), key), payload).await
     }
 
+    pub(crate) async fn get_uncached_object(&self, key: &str) -> io::Result<Bytes> {
+        Ok(self.get_object(key, S3Payload::Empty).await?.body)
+    }
+
     /// An object that never changes.
     pub(crate) async fn get_small_object(&self, key: &str) -> io::Result<Bytes> {
         let mut cache = self.small_objects.lock().await;
         if !cache.contains_key(key) {
-            cache.insert(key.to_owned(), self.get_object(key, S3Payload::Empty).await?.body);
+            cache.insert(key.to_owned(), self.get_uncached_object(key).await?);
         }
         Ok(cache[key].clone())
     }
@@ -146,7 +156,7 @@ impl S3Bucket {
             .map(drop)
     }
 
-    pub(super) async fn delete_object(&self, key: &str) -> io::Result<()> {
+    pub(crate) async fn delete_object(&self, key: &str) -> io::Result<()> {
         let S3Endpoint { bucket, credentials, .. } = &self.transport.endpoint;
         let action = bucket.delete_object(Some(credentials), key);
         none_if_missing(self.transport.send_action(action, S3Payload::Empty).await).map(drop)

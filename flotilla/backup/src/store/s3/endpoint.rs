@@ -21,6 +21,7 @@ pub const S3_VARIABLES: [&str; 8] =
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A bucket's address, and the credentials and connections for it.
+#[derive(Clone)]
 pub(crate) struct S3Endpoint {
     pub(super) bucket: Bucket,
     pub(super) credentials: Credentials,

@@ -1,0 +1,94 @@
+//! Verifies a backup's files against its `SHA256SUMS`, and tells damage from a store that cannot be read at present.
+
+use super::manifest::{SEALED_MANIFEST, SUMS, StoredBackup};
+use crate::error::Error;
+use crate::store::path::{BackupPath, MANIFEST};
+use crate::store::stream::is_file_intact;
+use rustix::io::Errno;
+use std::collections::HashMap;
+use std::io;
+
+/// Why a file has failed its verification.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FileProblem {
+    /// It is missing, changed, or on a failing disk.
+    #[error("{0}")]
+    Damaged(String),
+    /// It may be intact.
+    #[error("{0}")]
+    Unreadable(String),
+}
+
+impl FileProblem {
+    fn from_read_error(error: &io::Error, message: String) -> Self {
+        let is_lost =
+            error.kind() == io::ErrorKind::NotFound || error.raw_os_error() == Some(Errno::IO.raw_os_error());
+        if is_lost { Self::Damaged(message) } else { Self::Unreadable(message) }
+    }
+}
+
+impl StoredBackup {
+    /// Verifies the files' checksums one by one, yielding each file's problem, if any.
+    ///
+    /// # Errors
+    /// If the checksums cannot be read.
+    pub(crate) fn verify_files(
+        &self,
+        with_packs: bool,
+    ) -> Result<impl Iterator<Item = Option<String>>, Error> {
+        let verdicts =
+            self.file_verdicts(with_packs).map_err(|problem| Error::Failed(problem.to_string()))?;
+        Ok(verdicts.map(|verdict| verdict.err().map(|problem| problem.to_string())))
+    }
+
+    /// Stops at the first problem.
+    pub(crate) async fn verify_all_files(&self) -> Result<(), FileProblem> {
+        for verdict in self.file_verdicts(true)? {
+            verdict?;
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+
+    /// Whether `manifest.json` is what was written.
+    pub(crate) fn has_intact_manifest(&self) -> bool {
+        self.verify_files(false).is_ok_and(|mut problems| problems.next().flatten().is_none())
+    }
+
+    fn file_verdicts(
+        &self,
+        with_packs: bool,
+    ) -> Result<impl Iterator<Item = Result<(), FileProblem>>, FileProblem> {
+        let path = self.folder.join(SUMS);
+        let bytes = path.read_plain_file().map_err(|error| {
+            FileProblem::from_read_error(&error, path.io_failure("read", &error).to_string())
+        })?;
+        let text = String::from_utf8_lossy(&bytes);
+        let lines = text.lines().filter_map(|line| line.split_once("  "));
+        let sums: HashMap<String, String> =
+            lines.map(|(sum, name)| (name.to_owned(), sum.to_owned())).collect();
+        let data = self.manifest.parts.iter().chain(self.manifest.pack_names().filter(move |_| with_packs));
+        let sealed = self.manifest.encryption.as_ref().map(|_| SEALED_MANIFEST);
+        let names = [MANIFEST].into_iter().chain(sealed).chain(data.map(String::as_str));
+        Ok(names.map(move |name| match sums.get(name) {
+            Some(sum) if name == MANIFEST => verify_file(&self.folder.join_plain(name), sum),
+            Some(sum) => verify_file(&self.folder.join(name), sum),
+            None => Err(FileProblem::Damaged(format!(
+                "{} is damaged: it lacks the checksum of {name}",
+                path.display()
+            ))),
+        }))
+    }
+}
+
+fn verify_file(path: &BackupPath, sum: &str) -> Result<(), FileProblem> {
+    let name = path.display();
+    match is_file_intact(path, sum) {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(FileProblem::Damaged(format!("{name} is damaged: it is not what was written"))),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            Err(FileProblem::Damaged(format!("{name} is missing")))
+        }
+        Err(error) => Err(FileProblem::from_read_error(&error, format!("{name} cannot be read: {error}"))),
+    }
+}

@@ -1,0 +1,212 @@
+//! One pass of compaction over a folder of restore points: scrub, rewrite, remove.
+//!
+//! Each step adds or removes one folder atomically, and the next pass plans from what it finds. So a pass may stop anywhere, and
+//! several may run at once. A generation goes only while its verified successor is locked. A point goes only if a listing, made
+//! after its lock was tested, shows that nothing builds on it; a writer holds its base's lock until it is listed itself.
+
+use super::catalog::{CatalogPoint, PointCatalog};
+use super::compaction_plan::{PointRewrite, PruningPlan, plan_pruning, plan_shortening};
+use super::retention_rule::PointRetention;
+use super::rewrite::rewrite_point;
+use crate::error::Error;
+use crate::format::draft::{draft_target, lock_abandoned_draft};
+use crate::observer::Observer;
+use crate::retention::removal::{REMOVED, ignore_absence, remove_if};
+use crate::store::point_name::{DAMAGED, PointName};
+use std::collections::HashMap;
+use std::io;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use tokio::task::yield_now;
+
+/// A link of the latest chain is verified again after one pass for each so many bytes,
+const SCRUB_BYTES_PER_PASS: u64 = 1 << 20;
+/// within these limits: a quarter of an hour and a day, at a point a minute.
+pub(super) const SCRUB_PASSES: RangeInclusive<u64> = 15..=1_440;
+
+/// Each removal lists the folder, so a backlog is spread over several passes.
+const REMOVALS_PER_PASS_MAX: usize = 256;
+
+/// See the module.
+pub(super) struct PointCompaction {
+    catalog: PointCatalog,
+    rule: PointRetention,
+    observer: Arc<dyn Observer>,
+    passes: u64,
+    /// The pass in which each link of the latest chain is next verified.
+    scrub_due: HashMap<PointName, u64>,
+}
+
+impl PointCompaction {
+    pub(super) fn new(catalog: PointCatalog, rule: PointRetention, observer: Arc<dyn Observer>) -> Self {
+        Self { catalog, rule, observer, passes: 0, scrub_due: HashMap::new() }
+    }
+
+    pub(super) fn catalog_mut(&mut self) -> &mut PointCatalog {
+        &mut self.catalog
+    }
+
+    /// Asks `may_prune` before each removal of a point, since a pause may begin during a long merge.
+    pub(super) async fn run_pass(&mut self, may_prune: &dyn Fn() -> bool) -> Result<(), Error> {
+        self.passes += 1;
+        self.catalog.refresh()?;
+        let cleaned =
+            self.remove_leftovers().map_err(|error| self.catalog.folder.io_failure("clean up", error));
+        self.scrub_latest_chain().await?;
+        let plan =
+            if may_prune() { plan_pruning(&self.catalog.points, &self.rule) } else { PruningPlan::default() };
+        // A full destination fails the rewrites, and needs the removals all the more.
+        let rebased = self.rewrite_points(&plan.rewrites).await;
+        let shortened = self.shorten_chains().await;
+        self.remove_superseded().await?;
+        if !plan.removals.is_empty() {
+            self.remove_points(may_prune).await?;
+        }
+        rebased.and(shortened).and(cleaned)
+    }
+
+    async fn scrub_latest_chain(&mut self) -> Result<(), Error> {
+        let Some(latest) = self.catalog.points.last().filter(|point| point.is_intact()) else {
+            return Ok(());
+        };
+        let links = Vec::from_iter(
+            self.catalog.chain_of(latest.name.key).map(|it| (it.name, it.summary.stored_bytes)),
+        );
+        self.scrub_due.retain(|name, _| links.iter().any(|(link, _)| link == name));
+        for (name, bytes) in links {
+            let is_due = self.scrub_due.get(&name).is_none_or(|due| *due <= self.passes);
+            if is_due && self.catalog.verify_generation(name, &*self.observer).await? {
+                let passes = (bytes / SCRUB_BYTES_PER_PASS).clamp(*SCRUB_PASSES.start(), *SCRUB_PASSES.end());
+                self.scrub_due.insert(name, self.passes + passes);
+            }
+        }
+        Ok(())
+    }
+
+    async fn rewrite_points(&mut self, rewrites: &[PointRewrite]) -> Result<(), Error> {
+        for rewrite in rewrites {
+            // Another compactor may have done it.
+            if self.catalog.find_point(rewrite.point).is_some_and(|point| point.summary.base != rewrite.base)
+            {
+                rewrite_point(&mut self.catalog, *rewrite, &*self.observer).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn shorten_chains(&mut self) -> Result<(), Error> {
+        // Bounded, so that new points cannot keep the pass from its removals.
+        for _ in 0..self.catalog.points.len() {
+            let Some(rewrite) = plan_shortening(&self.catalog.points, &self.rule) else { break };
+            rewrite_point(&mut self.catalog, rewrite, &*self.observer).await?;
+        }
+        Ok(())
+    }
+
+    async fn remove_superseded(&mut self) -> Result<(), Error> {
+        let rewritten =
+            self.catalog.points.iter().filter(|point| point.is_intact() && !point.superseded.is_empty());
+        for CatalogPoint { name, superseded, .. } in Vec::from_iter(rewritten.cloned()) {
+            // During a long restore, each pass would otherwise read the successor for nothing.
+            if self.are_all_in_use(&superseded)?
+                || !self.catalog.verify_generation(name, &*self.observer).await?
+            {
+                continue;
+            }
+            let Ok(successor) = self.catalog.open_generation(name)? else { continue };
+            let _lock = successor.lock_shared()?;
+            for old in superseded {
+                self.remove_generation(old, &|_, point| point.name == name && point.is_intact()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn are_all_in_use(&self, names: &[PointName]) -> Result<bool, Error> {
+        let mut is_any_free = false;
+        for name in names {
+            match self.catalog.open_generation(*name)? {
+                Ok(backup) => is_any_free |= !backup.is_in_use()?,
+                Err(_) => is_any_free = true,
+            }
+        }
+        Ok(!is_any_free)
+    }
+
+    async fn remove_points(&mut self, may_prune: &dyn Fn() -> bool) -> Result<(), Error> {
+        // Plans again, because the rewrites may have found damage in points that were to stay.
+        self.catalog.refresh()?;
+        let may_go = |catalog: &PointCatalog, point: &CatalogPoint| {
+            may_prune() && !point.is_pinned && !catalog.is_base(point.name.key)
+        };
+        let mut attempts = 0;
+        for key in plan_pruning(&self.catalog.points, &self.rule).removals {
+            let Some(point) = self.catalog.find_point(key).filter(|it| may_go(&self.catalog, it)) else {
+                continue;
+            };
+            // The current generation goes last, and so stays while any is being read.
+            for name in [&point.superseded[..], &[point.name]].concat() {
+                let is_removable = |catalog: &PointCatalog, point: &CatalogPoint| {
+                    may_go(catalog, point) && (point.name != name || point.superseded.is_empty())
+                };
+                self.remove_generation(name, &is_removable).await?;
+            }
+            attempts += 1;
+            if attempts == REMOVALS_PER_PASS_MAX {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes a folder that nothing reads, if its point `may_go` by a fresh listing.
+    async fn remove_generation(
+        &mut self,
+        name: PointName,
+        may_go: &dyn Fn(&PointCatalog, &CatalogPoint) -> bool,
+    ) -> Result<(), Error> {
+        yield_now().await;
+        let catalog = &mut self.catalog;
+        let is_gone = match catalog.open_generation(name)? {
+            Ok(backup) => remove_if(&backup, || {
+                catalog.refresh()?;
+                Ok(catalog.find_point(name.key).is_some_and(|point| may_go(catalog, point)))
+            })?,
+            Err(_) => true,
+        };
+        if is_gone {
+            catalog.forget_manifest(name);
+        }
+        Ok(())
+    }
+
+    /// Removes what killed processes were writing or removing, and the markers of folders that are gone.
+    fn remove_leftovers(&self) -> io::Result<()> {
+        let PointCatalog { folder, entries, unreadable, .. } = &self.catalog;
+        for remote in unreadable.iter().filter_map(|(name, _)| self.catalog.path_of(*name).s3_folder()) {
+            remote.remove_if_abandoned()?;
+        }
+        for entry in entries.iter().filter(|entry| entry.starts_with('.')) {
+            let marked = PointName::parse_hidden(entry, DAMAGED);
+            if marked.is_some_and(|name| !self.catalog.has_entry(&name.to_string())) {
+                ignore_absence(folder.join(entry).remove_plain_file())?;
+            } else if !folder.is_remote() {
+                ignore_absence(remove_local_leftover(&folder.address, entry))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn remove_local_leftover(folder: &std::path::Path, entry: &str) -> io::Result<()> {
+    let path = folder.join(entry);
+    if PointName::parse_hidden(entry, REMOVED).is_some() {
+        return std::fs::remove_dir_all(path);
+    }
+    let Some(name) = draft_target(entry).and_then(PointName::parse) else { return Ok(()) };
+    let Some(_lock) = lock_abandoned_draft(&path)? else { return Ok(()) };
+    // Where locks do not reach the writer's machine, it must fail rather than commit half of its files.
+    let aside = folder.join(format!(".{name}{REMOVED}"));
+    std::fs::rename(path, &aside)?;
+    std::fs::remove_dir_all(aside)
+}

@@ -1,0 +1,152 @@
+//! The rule that says how many restore points stay, and for how long.
+//!
+//! Its times are *recording time*, which each point carries. That follows the wall clock from one point to the next, but only up
+//! to a limit. So an outage or a clock that jumps ages the history by little.
+
+use common::units::{parse_duration, to_millis};
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+const TIERS_MAX: usize = 8;
+const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
+
+/// One gap between points counts for at most this fraction of the first tier, or two intervals.
+const GAP_DIVISOR: u64 = 8;
+
+/// Which restore points stay. The default, `all:2h,1h:2d,1d:14d`, keeps all for two hours, one an hour for two days, and one a day
+/// for two weeks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PointRetention {
+    /// Both times rise. The first tier keeps all points, if only for 0 ms.
+    tiers: Vec<RetentionTier>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct RetentionTier {
+    /// The tier keeps the first point of each such period; 0 keeps all.
+    period_ms: u64,
+    duration_ms: u64,
+}
+
+impl PointRetention {
+    /// The recording time between points that were taken at these times by a recorder with this `interval`.
+    pub(super) fn counted_gap_ms(&self, previous_ms: u64, taken_ms: u64, interval: Duration) -> u64 {
+        let first_ms = self.tiers.iter().map(|tier| tier.duration_ms).find(|ms| *ms > 0).unwrap_or(0);
+        let gap_ms_max = (first_ms / GAP_DIVISOR).max(to_millis(interval).saturating_mul(2));
+        taken_ms.checked_sub(previous_ms).map_or(to_millis(interval), |gap_ms| gap_ms.min(gap_ms_max))
+    }
+
+    /// The last tier that keeps a point which follows one of `previous_ms`.
+    pub(super) fn tier_of(&self, previous_ms: Option<u64>, recorded_ms: u64) -> usize {
+        let begins_period = |tier: &RetentionTier| {
+            previous_ms
+                .is_none_or(|ms| ms.checked_div(tier.period_ms) < recorded_ms.checked_div(tier.period_ms))
+        };
+        self.tiers.iter().rposition(begins_period).unwrap_or(0)
+    }
+
+    /// Whether the next tier has taken over from a point of `tier`. The points of a period go together, so that their changes are
+    /// merged once.
+    pub(super) fn is_thinned(&self, tier: usize, recorded_ms: u64, now_ms: u64) -> bool {
+        self.tiers.get(tier + 1).is_some_and(|next| {
+            let period_end_ms = (recorded_ms - recorded_ms % next.period_ms).saturating_add(next.period_ms);
+            now_ms >= period_end_ms.saturating_add(self.tiers[tier].duration_ms)
+        })
+    }
+
+    /// The age at which any point expires. With one more period, the rule's whole duration can be restored.
+    pub(super) fn age_ms_max(&self) -> u64 {
+        self.tiers.last().map_or(u64::MAX, |tier| tier.duration_ms.saturating_add(tier.period_ms))
+    }
+}
+
+impl Default for PointRetention {
+    fn default() -> Self {
+        let tiers = [(0, 2 * HOUR_MS), (HOUR_MS, 2 * DAY_MS), (DAY_MS, 14 * DAY_MS)];
+        Self { tiers: tiers.map(|(period_ms, duration_ms)| RetentionTier { period_ms, duration_ms }).into() }
+    }
+}
+
+impl FromStr for PointRetention {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let mut tiers = text.split(',').map(parse_tier).collect::<Result<Vec<_>, _>>()?;
+        if tiers.len() > TIERS_MAX {
+            return Err(format!("a retention rule has at most {TIERS_MAX} tiers: {text}"));
+        }
+        if !tiers
+            .is_sorted_by(|one, next| one.period_ms < next.period_ms && one.duration_ms < next.duration_ms)
+        {
+            return Err(format!(
+                "each tier must keep fewer points than the one before it, and for longer: {text}"
+            ));
+        }
+        if tiers[0].period_ms > 0 {
+            tiers.insert(0, RetentionTier { period_ms: 0, duration_ms: 0 });
+        }
+        Ok(Self { tiers })
+    }
+}
+
+impl fmt::Display for PointRetention {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let tiers = self.tiers.iter().filter(|tier| tier.duration_ms > 0).map(|tier| {
+            let period = if tier.period_ms == 0 { "all".to_owned() } else { format_exactly(tier.period_ms) };
+            format!("{period}:{}", format_exactly(tier.duration_ms))
+        });
+        f.write_str(&Vec::from_iter(tiers).join(","))
+    }
+}
+
+fn parse_tier(text: &str) -> Result<RetentionTier, String> {
+    let wrong = || {
+        format!("expected PERIOD:DURATION with ms, s, m, h or d, as in {}: {text}", PointRetention::default())
+    };
+    // A bare number may be meant as a count of points, and would keep them for seconds.
+    let parse_ms = |time: &str| {
+        let has_unit = time.ends_with(char::is_alphabetic);
+        parse_duration(time).ok().map(to_millis).filter(|ms| has_unit && *ms > 0).ok_or_else(wrong)
+    };
+    let (period, duration) = text.trim().split_once(':').ok_or_else(wrong)?;
+    let period_ms = if period == "all" { 0 } else { parse_ms(period)? };
+    let duration_ms = parse_ms(duration)?;
+    if period_ms > duration_ms {
+        return Err(format!("a tier's period comes first, and cannot exceed its duration: {text}"));
+    }
+    Ok(RetentionTier { period_ms, duration_ms })
+}
+
+fn format_exactly(ms: u64) -> String {
+    let units = [(DAY_MS, "d"), (HOUR_MS, "h"), (60_000, "m"), (1_000, "s")];
+    let (unit_ms, unit) =
+        units.into_iter().find(|(unit_ms, _)| ms.is_multiple_of(*unit_ms)).unwrap_or((1, "ms"));
+    format!("{}{unit}", ms / unit_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A rule that could keep less than its author meant is refused.
+    #[test]
+    fn doubtful_rules_are_refused() {
+        assert_eq!("all:120m, 1h:48h,1d:14d".parse(), Ok(PointRetention::default()));
+        for rule in ["", "7", "all:7", "all:0s", "2d:1h", "1h:2d,all:3d", "all:2d,1h:1d", "all:1h,", "all:1w"]
+        {
+            assert!(rule.parse::<PointRetention>().is_err(), "{rule}");
+        }
+    }
+
+    proptest::proptest! {
+        /// An accepted rule is printed without loss.
+        #[test]
+        fn rules_round_trip(text in "(all|[0-9]{1,2}m?s):[0-9]{1,3}[smé](,[0-9][mh]:[0-9]{0,21}[hd]){0,2}") {
+            if let Ok(rule) = text.parse::<PointRetention>() {
+                assert_eq!(rule.to_string().parse(), Ok(rule));
+            }
+        }
+    }
+}
