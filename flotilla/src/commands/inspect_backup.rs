@@ -6,7 +6,6 @@ use crate::commands::change_output::{format_item, print_changes};
 use crate::commands::interruption::{interruptible, run_until_signal};
 use crate::commands::observer::TerminalObserver;
 use crate::commands::selection::SelectionArgs;
-use common::terminal_escape::escape_line;
 use common::units::format_bytes;
 use flotilla_backup::{
     BackupPath, BackupView, ItemCount, PointTime, Selector, SelectorSet, SortedItems, compare_backups,
@@ -14,7 +13,7 @@ use flotilla_backup::{
 };
 use futures_util::{FutureExt, TryStreamExt};
 use key_files::KeyValueLineJson;
-use raftstore::{Clock, SystemClock};
+use raftstore::{SystemClock, WallClockSource};
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::output::{EscapingStdoutWriter, OutputFormat, write_line};
@@ -116,10 +115,15 @@ pub(crate) async fn run(InspectBackupArgs { command }: InspectBackupArgs) -> Res
         }
     };
     // Only the locks in a bucket would outlive the process.
-    match is_remote {
-        true => run_until_signal(&mut ShutdownSignalReceiver::install_handlers()?, work.map(Ok), "").await?,
-        false => work.await,
+    if !is_remote {
+        return work.await;
     }
+    let work = work.map(|result| match result {
+        // A signal may have caused it, and then decides the exit code.
+        Err(Failure::Failed(why)) => Err(flotilla_backup::Error::Failed(why)),
+        result => Ok(result),
+    });
+    run_until_signal(&mut ShutdownSignalReceiver::install_handlers()?, work, "").await?
 }
 
 fn reword_restore_flag(flag: clap::Arg) -> clap::Arg {
@@ -157,7 +161,7 @@ async fn print_datasets(view: &BackupView, output: OutputFormat) -> Result<(), F
         let (kind, name) = (dataset.kind.name(), &dataset.source.dataset);
         match output {
             OutputFormat::Text => {
-                rows.push(vec![kind.to_owned(), escape_line(name), items.to_string(), format_bytes(bytes)])
+                rows.push(vec![kind.to_owned(), name.clone(), items.to_string(), format_bytes(bytes)])
             }
             OutputFormat::Json => write_line(
                 &json!({"kind": kind, "dataset": name, "items": items, "bytes": bytes}).to_string(),

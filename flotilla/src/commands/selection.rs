@@ -18,9 +18,9 @@ pub(crate) struct SelectionArgs {
     /// Restore only this tree; may be repeated
     #[arg(long, value_name = "NAME")]
     pub(crate) tree: Vec<String>,
-    /// Only this Redis database; may be repeated
-    #[arg(long, value_name = "NUMBER")]
-    redis_db: Vec<u16>,
+    /// Only this Redis database, or `shared` for the functions and settings of all; may be repeated
+    #[arg(long, value_name = "NUMBER", value_parser = parse_database)]
+    redis_db: Vec<String>,
     /// Only this bucket; may be repeated
     #[arg(long, value_name = "NAME")]
     bucket: Vec<String>,
@@ -81,12 +81,11 @@ impl SelectionArgs {
 
     /// The selectors before `--prefix` or `--key` narrows them.
     fn wide_selectors(&self) -> Vec<Selector> {
-        let databases = Vec::from_iter(self.redis_db.iter().map(ToString::to_string));
         let mut selectors = self.file.clone();
         for (kind, names) in [
             ("space", &self.space),
             ("tree", &self.tree),
-            ("redis-db", &databases),
+            ("redis-db", &self.redis_db),
             ("bucket", &self.bucket),
             ("topic", &self.topic),
         ] {
@@ -104,6 +103,14 @@ impl SelectionArgs {
 
 fn new_selector(kind: &'static str, dataset: &str, items: ItemFilter) -> Selector {
     Selector::Dataset { kind, selection: Selection { dataset: dataset.to_owned(), items } }
+}
+
+fn parse_database(text: &str) -> Result<String, &'static str> {
+    match text.parse::<u16>() {
+        Ok(number) => Ok(number.to_string()),
+        Err(_) if text == "shared" => Ok(text.to_owned()),
+        Err(_) => Err("expected a number, or shared"),
+    }
 }
 
 fn parse_file(text: &str) -> Result<Selector, &'static str> {

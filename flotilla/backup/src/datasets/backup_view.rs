@@ -167,3 +167,6 @@ async fn copy_needed_keys(
     }
     Ok((SortedTable::write(keys.into_sorted().await?).await?, values.finish_run()?))
 }
+
+#[cfg(test)]
+mod tests;

@@ -66,6 +66,11 @@ impl ChunkIndex {
         }
     }
 
+    #[cfg(test)]
+    pub(super) fn searched_packs(&self) -> usize {
+        self.packs.iter().filter(|pack| pack.search.get().is_some()).count()
+    }
+
     async fn locate_chunk(&self, chunk: ChunkKey) -> Result<(usize, u64), Error> {
         let likely = self.backups.iter().map(|packs| {
             let later = &self.packs[packs.start + 1..packs.end];

@@ -195,3 +195,6 @@ async fn read_change(mut records: RecordReader) -> Result<Option<(ItemChange, Re
     let (wanted, current): (Option<StoredItem>, Option<StoredItem>) = decode_value(&sides)?;
     Ok(Some((ItemChange { name, wanted: wanted.map(Item::from), current: current.map(Item::from) }, records)))
 }
+
+#[cfg(test)]
+mod tests;

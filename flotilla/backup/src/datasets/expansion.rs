@@ -1,6 +1,6 @@
 //! Turns selectors into the datasets that they mean, and refuses those that select nothing.
 
-use super::kinds::{BUCKET, REDIS_DATABASE, SPACE, TOPIC, dataset_kinds, find_kind};
+use super::kinds::{BUCKET, REDIS_DATABASE, TOPIC, dataset_kinds, find_kind, find_kind_of};
 use super::ownership::{ApplicationRecords, name_in_application};
 use super::selector::{Selector, SelectorSet, whole_dataset};
 use crate::error::Error;
@@ -55,25 +55,7 @@ pub(crate) async fn expand_selectors(
     current: &dyn DataView,
     observer: &dyn Observer,
 ) -> Result<Vec<DatasetPair>, Error> {
-    let new_name = set.new_name.as_deref();
-    if new_name.is_some()
-        && set.selectors.first().is_none_or(|first| set.selectors.iter().any(|it| it != first))
-    {
-        return Err(Error::Invalid("--as renames one thing: select exactly one".to_owned()));
-    }
-    let expander = RestoreExpander { kinds: dataset_kinds(), wanted, current, observer };
-    let mut pairs = if set.selectors.is_empty() { expander.expand_everything().await? } else { Vec::new() };
-    for selector in &set.selectors {
-        match selector {
-            Selector::Dataset { kind, selection } => {
-                pairs.push(expander.expand_dataset(kind, selection, new_name).await?)
-            }
-            Selector::Application(name) => {
-                pairs.extend(expander.expand_application(name, new_name.unwrap_or(name)).await?)
-            }
-        }
-    }
-    remove_overlaps(pairs)
+    RestoreExpander { kinds: dataset_kinds(), wanted, current, observer }.expand_set(set).await
 }
 
 /// What the selectors name in any of the `views`, each once and under its own name.
@@ -113,9 +95,31 @@ struct RestoreExpander<'a> {
 }
 
 impl RestoreExpander<'_> {
+    async fn expand_set(&self, set: &SelectorSet) -> Result<Vec<DatasetPair>, Error> {
+        let new_name = set.new_name.as_deref();
+        if new_name.is_some()
+            && set.selectors.first().is_none_or(|first| set.selectors.iter().any(|it| it != first))
+        {
+            return Err(Error::Invalid("--as renames one thing: select exactly one".to_owned()));
+        }
+        let mut pairs = if set.selectors.is_empty() { self.expand_everything().await? } else { Vec::new() };
+        for selector in &set.selectors {
+            match selector {
+                Selector::Dataset { kind, selection } => {
+                    pairs.push(self.expand_dataset(kind, selection, new_name).await?)
+                }
+                Selector::Application(name) => {
+                    pairs.extend(self.expand_application(name, new_name.unwrap_or(name)).await?)
+                }
+            }
+        }
+        remove_overlaps(pairs)
+    }
+
     async fn expand_everything(&self) -> Result<Vec<DatasetPair>, Error> {
         let mut pairs = Vec::new();
-        for pair in find_datasets(&SelectorSet::default(), &[self.wanted, self.current]).await? {
+        let all = [list_all(&self.kinds, self.wanted).await?, list_all(&self.kinds, self.current).await?];
+        for pair in remove_overlaps(all.concat())? {
             match self.describe_new_owner(&pair).await? {
                 Some(why) => self.observer.warn(&format!("{why}, and stays as it is")),
                 None => pairs.push(pair),
@@ -130,7 +134,8 @@ impl RestoreExpander<'_> {
         selection: &Selection,
         new_name: Option<&str>,
     ) -> Result<DatasetPair, Error> {
-        let mut pair = DatasetPair::in_place(find_kind(&self.kinds, kind)?, selection.clone());
+        let mut pair =
+            DatasetPair::in_place(find_kind_of(&self.kinds, kind, &selection.dataset)?, selection.clone());
         if let Some(name) = new_name {
             pair.rename_destination(name);
         }
@@ -237,7 +242,7 @@ async fn list_selected(
 ) -> Result<Vec<DatasetPair>, Error> {
     match selector {
         Selector::Dataset { kind, selection } => {
-            Ok(vec![DatasetPair::in_place(find_kind(kinds, kind)?, selection.clone())])
+            Ok(vec![DatasetPair::in_place(find_kind_of(kinds, kind, &selection.dataset)?, selection.clone())])
         }
         Selector::Application(name) => list_owned(kinds, name, view).await,
     }
@@ -285,7 +290,7 @@ async fn suggest_names(
     Ok(format!("; the closest names are: {}", closest.join(", ")))
 }
 
-/// Sorts the pairs, and drops each that another includes. Spaces come last, because their keys may refer to files and records.
+/// Sorts the pairs, and drops each that another includes. Topics come last, because they rewrite checkpoints in spaces.
 fn remove_overlaps(mut pairs: Vec<DatasetPair>) -> Result<Vec<DatasetPair>, Error> {
     pairs.sort_indirect_by(|one, other| sort_key(one).cmp(&sort_key(other)));
     let mut disjoint: Vec<DatasetPair> = Vec::new();
@@ -315,5 +320,8 @@ fn sort_key(pair: &DatasetPair) -> (bool, &str, &str, &[u8], u8) {
         ItemFilter::Prefix(_) => 1,
         ItemFilter::Exact(_) => 2,
     };
-    (kind == SPACE, kind, dataset, items.prefix(), narrowness)
+    (kind == TOPIC, kind, dataset, items.prefix(), narrowness)
 }
+
+#[cfg(test)]
+mod tests;

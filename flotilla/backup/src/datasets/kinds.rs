@@ -7,7 +7,7 @@ use service_host::dataset::DatasetKind;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-pub(super) const SPACE: &str = "space";
+pub(super) const SPACE: &str = SpaceKind::NAME;
 pub(super) const REDIS_DATABASE: &str = "redis-db";
 pub(super) const BUCKET: &str = "bucket";
 pub(super) const TOPIC: &str = "topic";
@@ -15,7 +15,7 @@ pub(super) const TOPIC: &str = "topic";
 /// Each kind once, though several services may declare it.
 pub(crate) fn dataset_kinds() -> Vec<Rc<dyn DatasetKind>> {
     let (services, mut names) = (all_services(), BTreeSet::new());
-    let declared = services.iter().flat_map(|service| service.dataset_kinds());
+    let declared = services.iter().flat_map(|service| service.dataset_kinds_among(&services));
     let mut kinds: Vec<Rc<dyn DatasetKind>> =
         declared.filter(|kind| names.insert(kind.name())).map(Rc::from).collect();
     kinds.push(Rc::new(SpaceKind::new(kinds.clone())));
@@ -30,4 +30,14 @@ pub(super) fn find_kind<'a>(
     found.ok_or_else(|| {
         Error::Invalid(format!("--{name} needs a service that this flotilla is built without"))
     })
+}
+
+/// As [`find_kind`], but a space whose layout has a kind of the same name gets that kind.
+pub(super) fn find_kind_of<'a>(
+    kinds: &'a [Rc<dyn DatasetKind>],
+    name: &str,
+    dataset: &str,
+) -> Result<&'a Rc<dyn DatasetKind>, Error> {
+    let own = kinds.iter().find(|kind| name == SPACE && kind.name() == dataset && kind.owns_space(dataset));
+    own.map_or_else(|| find_kind(kinds, name), Ok)
 }

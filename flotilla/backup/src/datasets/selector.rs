@@ -1,6 +1,6 @@
 //! What an operator selects, and which keys of a backup that takes.
 
-use super::kinds::{BUCKET, REDIS_DATABASE, SPACE, TOPIC, dataset_kinds, find_kind};
+use super::kinds::{BUCKET, REDIS_DATABASE, SPACE, TOPIC, dataset_kinds, find_kind_of};
 use crate::error::Error;
 use access::APPLICATIONS_SPACE;
 use applications::Application;
@@ -61,7 +61,7 @@ impl SelectorSet {
                     (SPACE, whole_dataset(Application::new(name).space()))
                 }
             };
-            readers.push((find_kind(&kinds, kind)?.clone(), Some(selection)));
+            readers.push((find_kind_of(&kinds, kind, &selection.dataset)?.clone(), Some(selection)));
         }
         // Only the pass itself shows which of these datasets an application has.
         let is_read_whole = |kind: &Rc<dyn DatasetKind>| {
