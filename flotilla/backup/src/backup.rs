@@ -1,10 +1,10 @@
 //! Takes a consistent point-in-time copy of a running cluster.
 
-mod assembly;
+pub(crate) mod assembly;
 mod catch_up;
 mod clock;
 pub(crate) mod cluster_copy;
-mod collection_hold;
+pub(crate) mod collection_hold;
 pub(crate) mod files;
 pub(crate) mod group;
 pub(crate) mod last_write;
@@ -14,7 +14,7 @@ pub(crate) mod pacing;
 pub(crate) mod snapshot;
 mod spool;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use crate::automation::pauses::may_prune_backups;
 use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT, fetch_cluster_id, fetch_limits};
@@ -44,12 +44,13 @@ use raftstore::{SystemClock, WallClockSource};
 use serde_json::json;
 use shardctrler::BackupRecord;
 use snapshot::write_snapshot;
+use std::cell::Cell;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Default timeout of one request to a replica. Other replicas drop their copies after a minute without requests.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a finished backup waits for the controller, which may have no quorum.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(3);
@@ -139,17 +140,31 @@ pub async fn record_good_backup(context: &Context, options: &BackupOptions, new:
 }
 
 /// The cluster that a backup copies.
-struct SourceCluster {
-    client: Client,
-    cluster: ClusterTopology,
-    cluster_id: Option<String>,
+pub(crate) struct SourceCluster {
+    pub(crate) client: Client,
+    pub(crate) cluster: ClusterTopology,
+    pub(crate) cluster_id: Option<String>,
     rate_limits: kvserver::service::RateLimitsJson,
     /// What to add to this machine's clock to get the nodes' time of day.
-    clock_offset_ms: i64,
+    pub(crate) clock_offset_ms: i64,
 }
 
 impl SourceCluster {
-    async fn connect_to_source(context: &Context, timeout: Option<Duration>) -> Result<Self, Error> {
+    /// The fields of a manifest that name the cluster and its settings.
+    pub(crate) fn describe_cluster(&self) -> BackupManifest {
+        BackupManifest {
+            cluster: self.cluster.name.clone(),
+            rate_limits: self.rate_limits.clone(),
+            cluster_id: self.cluster_id.clone(),
+            shards: self.cluster.shards,
+            ..BackupManifest::default()
+        }
+    }
+
+    pub(crate) async fn connect_to_source(
+        context: &Context,
+        timeout: Option<Duration>,
+    ) -> Result<Self, Error> {
         let client = context.connector.connect(timeout.unwrap_or(DEFAULT_TIMEOUT)).await?;
         let cluster = client.cluster().await?;
         let clock_offset_ms = cluster_clock_offset_ms(&client, &cluster.nodes, &*context.observer).await?;
@@ -223,7 +238,8 @@ async fn write_backup_contents(
     timeline: Option<SortedBackupList>,
     base: Option<BaseBackup>,
 ) -> Result<BackupManifest, Error> {
-    let SourceCluster { client, cluster, cluster_id, rate_limits, clock_offset_ms } = source;
+    let known = source.describe_cluster();
+    let SourceCluster { client, cluster, clock_offset_ms, .. } = source;
     let base = match base {
         Some(base) => {
             base.into_usable_base(cluster.shards, !options.without_files, &*context.observer).await?
@@ -239,6 +255,8 @@ async fn write_backup_contents(
         folder,
         allows_partial: options.allow_partial,
         tree_timeout: options.tree_timeout,
+        is_continuous: false,
+        longest_pause: Cell::default(),
         progress: &*progress,
         observer: &*context.observer,
     };
@@ -250,14 +268,10 @@ async fn write_backup_contents(
     }
     drop(progress);
     let known = BackupManifest {
-        cluster: cluster.name,
-        rate_limits,
-        cluster_id,
-        shards: cluster.shards,
         highest_revision: copied.highest_revision(),
         shard_revisions: copied.shard_revisions(),
         position: timeline.as_ref().map(SortedBackupList::next_backup_position),
-        ..BackupManifest::default()
+        ..known
     };
     if let Some(timeline) = &timeline {
         check_not_rolled_back(&known, timeline.newest_first().map(|ranked| &ranked.backup))?;

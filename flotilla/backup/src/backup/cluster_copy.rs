@@ -27,6 +27,8 @@ use operations::BackupStep;
 use proto::{Epoch, GroupId, GroupKnownSpaces, NodeId, ShardId, ShardSet, ShardState};
 use raftstore::{SystemClock, WallClockSource};
 use service_host::RESTORE_SPACE;
+use std::borrow::Borrow;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
@@ -47,23 +49,32 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// How often the copies catch up while they wait for a tree.
 const TREE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// All groups as they were at one moment.
-pub(crate) struct ClusterSnapshot {
-    pub(crate) groups: Vec<PartialGroupSnapshot>,
+/// All groups as they were at one moment. It borrows them from copies that stay open.
+pub(crate) struct ClusterSnapshot<G = PartialGroupSnapshot> {
+    pub(crate) groups: Vec<G>,
     /// Cluster-wide metadata.
     pub(crate) moment: BackupClusterMetadata,
 }
 
-impl ClusterSnapshot {
+impl<G: Borrow<PartialGroupSnapshot>> ClusterSnapshot<G> {
+    pub(crate) fn group_snapshots(&self) -> impl Iterator<Item = &PartialGroupSnapshot> {
+        self.groups.iter().map(<G as Borrow<PartialGroupSnapshot>>::borrow)
+    }
+
+    /// The group that served `shard`.
+    pub(crate) fn owner_of(&self, shard: u32) -> Option<&PartialGroupSnapshot> {
+        Some(self.groups[(*self.moment.owners.get(shard as usize)?)?].borrow())
+    }
+
     /// The highest revision or lease id in the data.
     pub(crate) fn highest_revision(&self) -> u64 {
-        self.groups.iter().map(|group| group.highest_revision).max().unwrap_or(0)
+        self.group_snapshots().map(|group| group.highest_revision).max().unwrap_or(0)
     }
 
     /// The revision of each tree, by name, at the group that served it.
     pub(crate) fn tree_revisions(&self) -> BTreeMap<String, u64> {
         let mut revisions = BTreeMap::new();
-        for (index, group) in self.groups.iter().enumerate() {
+        for (index, group) in self.group_snapshots().enumerate() {
             for ((shard, name), revision) in &group.tree_revisions {
                 if self.moment.owners.get(shard.0 as usize) == Some(&Some(index)) {
                     revisions.insert(name.clone(), *revision);
@@ -76,7 +87,7 @@ impl ClusterSnapshot {
     /// The revision of each shard that is served. One that is frozen for a move may have counted on in a lost group.
     pub(crate) fn shard_revisions(&self) -> Vec<Option<u64>> {
         let revision = |(shard, owner): (ShardId, &Option<usize>)| {
-            let group = &self.groups[(*owner)?];
+            let group: &PartialGroupSnapshot = self.groups[(*owner)?].borrow();
             let is_served = matches!(group.shards.get(&shard), Some(ShardState::Serving { .. }));
             group.revisions.get(&shard).filter(|_| is_served).map(|revision| revision.0)
         };
@@ -96,6 +107,11 @@ pub(crate) struct BackupClusterMetadata {
 }
 
 impl BackupClusterMetadata {
+    /// The shards of the group with this index, in order.
+    pub(crate) fn shards_of(&self, group: usize) -> Vec<u32> {
+        (0..).zip(&self.owners).filter(|(_, owner)| **owner == Some(group)).map(|(shard, _)| shard).collect()
+    }
+
     pub(crate) fn missing_shards(&self) -> Vec<u32> {
         (0..).zip(&self.owners).filter(|(_, owner)| owner.is_none()).map(|(shard, _)| shard).collect()
     }
@@ -117,6 +133,10 @@ pub(crate) struct ClusterCopier<'a> {
     pub(crate) allows_partial: bool,
     /// How long to wait, in all, for trees that are being imported or deleted.
     pub(crate) tree_timeout: Duration,
+    /// Whether the copies stay open for further snapshots.
+    pub(crate) is_continuous: bool,
+    /// The longest time so far from requesting a pause until all groups had resumed.
+    pub(crate) longest_pause: Cell<Duration>,
     pub(crate) progress: &'a dyn Progress,
     pub(crate) observer: &'a dyn Observer,
 }
@@ -139,7 +159,8 @@ impl ClusterCopier<'_> {
         })
     }
 
-    async fn copy_groups(
+    /// Brings the copies to one consistent state, and leaves them open. It begins those that are missing or lost.
+    pub(crate) async fn copy_groups(
         &self,
         groups: &mut Vec<GroupCopyDownload>,
         pace: &mut BackupPacer,
@@ -245,7 +266,9 @@ impl ClusterCopier<'_> {
     ) -> Result<GroupCopyDownload, BackupCopyError> {
         let mut why = no_leader_error(*group);
         for node in nodes {
-            match GroupCopyDownload::begin_copy(self.client, (*node, *group), self.folder).await {
+            match GroupCopyDownload::begin_copy(self.client, (*node, *group), self.folder, self.is_continuous)
+                .await
+            {
                 Err(setback @ BackupCopyError::Transient(_)) => why = setback,
                 begun => return begun,
             }
@@ -316,6 +339,7 @@ impl ClusterCopier<'_> {
             deciders = &lost.shards;
             self.drain_transactions(&possible, deciders).await;
         }
+        let paused_at = Instant::now();
         let pause = BackupStep::Hold { hold, time_ms: HOLD_MS };
         let held = join_all(possible.iter().map(|group| self.send_to_leader(group, pause, deciders))).await;
         let (mut leaders, mut refusal) = (Vec::new(), None);
@@ -340,6 +364,7 @@ impl ClusterCopier<'_> {
         let release =
             |leader: &_| send_without_shards(self.client, *leader, BackupStep::Release(hold), deciders);
         let released = join_all(leaders.iter().map(release)).await;
+        self.longest_pause.set(self.longest_pause.get().max(paused_at.elapsed()));
         finished?;
         let was_still = |word| matches!(word, Ok(ReplicaBackupReply::Released { was_still: true }));
         if !released.into_iter().all(was_still) || leaders.len() != groups.len() {

@@ -11,9 +11,10 @@ use client::Client;
 use common::task::SpawnBoxed;
 use kvserver::service::SpacesJson;
 use service_host::chunks;
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -21,6 +22,10 @@ use tokio::time::{sleep, timeout};
 /// How long the hold outlives a command that is killed.
 const TTL: Duration = Duration::from_secs(120);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(20);
+
+/// How often the hold is renewed while the work makes no step: for 15 minutes. A dead mount blocks it forever, and the chunks of deleted
+/// files would fill the nodes' disks.
+const STALLED_RENEWALS_MAX: u32 = 45;
 
 /// How long the finished command waits for the hold's end.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,6 +38,8 @@ pub(crate) struct CollectionHold {
     observer: Arc<dyn Observer>,
     /// Whether the cluster is known to store chunks. Until then nothing is written to it.
     is_needed: AtomicBool,
+    /// The renewals that were due since the work's last step.
+    stalled_renewals: AtomicU32,
 }
 
 impl CollectionHold {
@@ -45,9 +52,21 @@ impl CollectionHold {
         work: impl Future<Output = T>,
     ) -> T {
         let holder = format!("backup-{:016x}", random_u64());
-        let hold = Arc::new(Self { client, chunks, holder, observer, is_needed: AtomicBool::new(false) });
+        let hold = Arc::new(Self {
+            client,
+            chunks,
+            holder,
+            observer,
+            is_needed: AtomicBool::new(false),
+            stalled_renewals: AtomicU32::new(0),
+        });
         await_first_hold(hold.renew(), allows_partial, &*hold.observer).await;
-        let output = run_with_renewal(work, hold.clone().renew_forever()).await;
+        let mut work = pin!(work);
+        let steps = poll_fn(|context| {
+            hold.stalled_renewals.store(0, Ordering::Relaxed);
+            work.as_mut().poll(context)
+        });
+        let output = run_with_renewal(steps, hold.clone().renew_forever()).await;
         hold.release().await;
         output
     }
@@ -55,7 +74,9 @@ impl CollectionHold {
     async fn renew_forever(self: Arc<Self>) {
         loop {
             sleep(RENEWAL_INTERVAL).await;
-            self.renew().await;
+            if self.stalled_renewals.fetch_add(1, Ordering::Relaxed) < STALLED_RENEWALS_MAX {
+                self.renew().await;
+            }
         }
     }
 

@@ -53,7 +53,7 @@ pub(crate) fn omit_files(moment: &mut BackupClusterMetadata) {
     }
 }
 
-/// Copies to `folder` the chunks that `files` lacks. Returns the packs, and the chunks that the cluster has lost. `pace` limits
+/// Copies to `folder` the `missing` chunks of `files`. Returns the packs, and the chunks that the cluster has lost. `pace` limits
 /// the rate.
 ///
 /// # Errors
@@ -61,14 +61,14 @@ pub(crate) fn omit_files(moment: &mut BackupClusterMetadata) {
 pub(crate) async fn copy_chunks(
     source: ChunkSource<'_>,
     folder: &BackupPath,
-    files: &StoredFiles,
+    (files, missing): (&StoredFiles, ChunkSet),
     mut pace: BackupPacer,
     observer: &dyn Observer,
 ) -> Result<(Vec<PartChecksum>, ChunkSet), Error> {
     let (mut packs, mut lost, mut batch, mut bytes) =
         (PackWriter::new(folder), ChunkSet::new(), Vec::new(), 0);
     let progress = observer.begin_stage(Stage::CopyChunks);
-    for (id, number) in files.missing_chunks().await? {
+    for (id, number) in missing {
         let blob = files.blob(id);
         let range = blob.chunk_range(number);
         batch.push((blob, number));

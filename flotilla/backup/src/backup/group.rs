@@ -7,18 +7,24 @@ use crate::format::inventory::incomplete_tree_name;
 use crate::random_id::random_u64;
 use bytes::Bytes;
 use client::Client;
+use common::task::SpawnBoxed;
 use key_files::backup_entry::{EntrySortKey, KeyOrSequenceKind};
 use kvserver::machine::{
-    BackupRecord, KeyExpiry, backup_records, highest_revision, shard_revisions, tree_revisions,
+    BackupRecord, KeyExpiry, ShardSummaryUpdate, backup_records, highest_revision, shard_revisions,
+    shard_summary_updates, tree_revisions,
 };
 use kvserver::service::{BACKUP_PIECE_BYTES_MAX, ReplicaBackupReply};
 use operations::{BackupRequest, BackupStep};
 use proto::{
     GroupId, GroupKnownSpaces, LeaseId, NodeId, Revision, ShardCopyId, ShardId, ShardSet, ShardState,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use tokio::time::Instant;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
 use trees::layout::TreeRoot;
 
 /// The nodes' backup endpoint.
@@ -26,6 +32,12 @@ const PATH: &str = "/v1/backup";
 
 /// Consecutive failures (no reply, or no leader confirmation) before the copy restarts at another replica.
 const FAILURES_MAX: u32 = 3;
+
+/// How often a continuous copy is kept alive. A replica drops it after a minute.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How far a group's time may drift from the time of day before the expiries in earlier points count as wrong.
+const CLOCK_DRIFT_MS_MAX: u128 = 5_000;
 
 /// A group's data as received so far.
 pub(crate) struct PartialGroupSnapshot {
@@ -49,6 +61,16 @@ pub(crate) struct PartialGroupSnapshot {
     pub(crate) sequences: EntrySpool<u64>,
     /// Lease TTLs in milliseconds. Only these stay in memory, because a key may be attached to a lease of any shard.
     pub(crate) leases: BTreeMap<LeaseId, u64>,
+    /// The keys and bytes of each shard's spaces; empty unless the copy is continuous.
+    pub(crate) usage: BTreeMap<ShardId, Vec<(proto::SpaceId, u64, u64)>>,
+    /// The shards of which the spools hold only the changes since the last restore point.
+    pub(crate) recorded_shards: BTreeSet<u32>,
+    /// Those of them that the last point took from another group.
+    departed_shards: BTreeSet<u32>,
+    /// Whether a key has had a deadline.
+    has_deadlines: bool,
+    /// The time of day minus the group's time, at the first point with a deadline.
+    deadline_offset_ms: Option<i128>,
 }
 
 /// Why a key will expire.
@@ -77,7 +99,39 @@ impl PartialGroupSnapshot {
             stays: EntrySpool::new(folder)?,
             sequences: EntrySpool::new(folder)?,
             leases: BTreeMap::new(),
+            usage: BTreeMap::new(),
+            recorded_shards: BTreeSet::new(),
+            departed_shards: BTreeSet::new(),
+            has_deadlines: false,
+            deadline_offset_ms: None,
         })
+    }
+
+    /// Frees the entries of the `owned` shards, which the point of `taken_ms` has stored. Those of an arriving shard stay.
+    pub(crate) fn mark_recorded(&mut self, owned: &[u32], taken_ms: u64) -> Result<(), Error> {
+        self.departed_shards
+            .extend(self.recorded_shards.iter().filter(|shard| owned.binary_search(shard).is_err()));
+        self.recorded_shards.extend(owned);
+        if self.has_deadlines && self.deadline_offset_ms.is_none() {
+            self.deadline_offset_ms = Some(self.clock_offset_ms(taken_ms));
+        }
+        let keeps = |shard: u32| !self.recorded_shards.contains(&shard);
+        self.keys.retain_shards(&keeps)?;
+        self.stays.retain_shards(&keeps)?;
+        self.sequences.retain_shards(&keeps)
+    }
+
+    /// Whether its changes do not suffice for a point of `taken_ms`. Either a shard is back without having been cleared, because its
+    /// new group was given up, or the deadlines in earlier points are wrong, because clocks were set or the group's time stood still.
+    pub(crate) fn needs_new_copy(&self, owned: &[u32], taken_ms: u64) -> bool {
+        owned.iter().any(|shard| self.departed_shards.contains(shard))
+            || self
+                .deadline_offset_ms
+                .is_some_and(|first| first.abs_diff(self.clock_offset_ms(taken_ms)) > CLOCK_DRIFT_MS_MAX)
+    }
+
+    fn clock_offset_ms(&self, taken_ms: u64) -> i128 {
+        i128::from(taken_ms) - i128::from(self.time_ms)
     }
 
     /// Applies the next chunk.
@@ -88,6 +142,12 @@ impl PartialGroupSnapshot {
         let unread = |why| Error::Failed(format!("the nodes run another build than this one: {why}"));
         self.highest_revision = self.highest_revision.max(highest_revision(piece).map_err(unread)?.0);
         self.revisions.extend(shard_revisions(piece).map_err(|error| unread(error.0))?);
+        for (shard, update) in shard_summary_updates(piece).map_err(|error| unread(error.0))? {
+            match update {
+                ShardSummaryUpdate::Usage(usage) => drop(self.usage.insert(shard, usage)),
+                ShardSummaryUpdate::TreeDeleted(name) => drop(self.tree_revisions.remove(&(shard, name))),
+            }
+        }
         for (shard, name, revision) in tree_revisions(piece).map_err(|error| unread(error.0))? {
             self.tree_revisions.insert((shard, name), revision);
         }
@@ -103,6 +163,8 @@ impl PartialGroupSnapshot {
                 BackupRecord::Spaces(spaces) => self.spaces = spaces,
                 BackupRecord::Shard(shard, state) => drop(self.shards.insert(shard, state)),
                 BackupRecord::Cleared(shard) => {
+                    self.recorded_shards.remove(&shard.0);
+                    self.departed_shards.remove(&shard.0);
                     self.keys.clear_shard(shard.0);
                     self.stays.clear_shard(shard.0);
                     self.sequences.clear_shard(shard.0);
@@ -121,6 +183,7 @@ impl PartialGroupSnapshot {
                     self.keys.add_entry(place(KeyOrSequenceKind::Key, shard, space, key), held)?;
                 }
                 BackupRecord::Stay { shard, space, key, stay } => {
+                    self.has_deadlines |= matches!(stay, Some(KeyExpiry::Until(_)));
                     let going = stay.map(|stay| match stay {
                         KeyExpiry::Lease(lease) => KeyExpiryCause::WithLease(lease),
                         KeyExpiry::Until(until_ms) => KeyExpiryCause::At(until_ms),
@@ -177,7 +240,9 @@ pub(crate) struct GroupCopyDownload {
     node: NodeId,
     copy: ShardCopyId,
     /// The next chunk to fetch.
-    number: u64,
+    number: Arc<AtomicU64>,
+    /// Keeps a continuous copy alive between points, and while a slow destination blocks the caller's thread.
+    _keep_alive: JoinSet<()>,
     /// Approximate bytes remaining.
     remaining: u64,
     last_request_at: Instant,
@@ -225,22 +290,38 @@ impl GroupCopyDownload {
         client: &Client,
         (node, group): (NodeId, GroupId),
         folder: &Path,
+        is_continuous: bool,
     ) -> Result<Self, BackupCopyError> {
-        let copy = ShardCopyId(random_u64());
-        match send_backup_request(client, (node, group), BackupStep::Begin(copy)).await? {
-            ReplicaBackupReply::Begun { bytes } => Ok(Self {
-                client: client.clone(),
-                group,
-                node,
-                copy,
-                number: 0,
-                remaining: bytes.max(1),
-                last_request_at: Instant::now(),
-                health: GroupCopyHealth::default(),
-                snapshot: PartialGroupSnapshot::new(folder)?,
-            }),
-            other => Err(rejection_error(group, &other)),
+        let (copy, snapshot) = (ShardCopyId(random_u64()), PartialGroupSnapshot::new(folder)?);
+        let begin = if is_continuous { BackupStep::BeginContinuous(copy) } else { BackupStep::Begin(copy) };
+        let bytes = match send_backup_request(client, (node, group), begin).await {
+            Ok(ReplicaBackupReply::Begun { bytes }) => bytes,
+            Ok(other) => return Err(rejection_error(group, &other)),
+            // The nodes have answered the probes for a quorum, so it is this step that they refuse.
+            Err(BackupCopyError::Permanent(why)) if is_continuous => {
+                return Err(Error::Failed(format!(
+                    "restore points need nodes of format level 5 or later: {why}"
+                ))
+                .into());
+            }
+            Err(error) => return Err(error),
+        };
+        let (number, mut tasks) = (Arc::<AtomicU64>::default(), JoinSet::new());
+        if is_continuous {
+            tasks.spawn_boxed(keep_copy_alive(client.clone(), (node, group), copy, number.clone()));
         }
+        Ok(Self {
+            client: client.clone(),
+            group,
+            node,
+            copy,
+            number,
+            _keep_alive: tasks,
+            remaining: bytes.max(1),
+            last_request_at: Instant::now(),
+            health: GroupCopyHealth::default(),
+            snapshot,
+        })
     }
 
     /// Whether the replica dropped the copy or is unreachable, so that the copy must restart.
@@ -250,14 +331,16 @@ impl GroupCopyDownload {
 
     /// Fetches the next chunk and returns its size. An exact chunk reflects all previously acknowledged writes.
     async fn fetch_next_chunk(&mut self, bytes_max: u32, is_exact: bool) -> Result<usize, BackupCopyError> {
-        let next = BackupStep::Next { copy: self.copy, number: self.number, bytes_max, is_exact };
+        let number = self.number.load(Ordering::Relaxed);
+        let next = BackupStep::Next { copy: self.copy, number, bytes_max, is_exact };
         self.last_request_at = Instant::now();
         let answer = send_backup_request(&self.client, (self.node, self.group), next).await;
         self.health.update_from_reply(answer.as_ref().ok(), is_exact);
         match answer? {
             ReplicaBackupReply::Piece { bytes, remaining } => {
-                self.snapshot.apply_chunk(&bytes)?;
-                self.number += 1;
+                // A spool that has failed may end in half an entry.
+                self.snapshot.apply_chunk(&bytes).inspect_err(|_| self.health.has_ended = true)?;
+                self.number.store(number + 1, Ordering::Relaxed);
                 self.remaining = remaining;
                 Ok(bytes.len())
             }
@@ -305,6 +388,22 @@ impl ChunkedCopy for GroupCopyDownload {
 
     async fn fetch_chunk(&mut self, bytes_max: u32) -> Result<usize, BackupCopyError> {
         self.fetch_next_chunk(bytes_max, false).await
+    }
+}
+
+/// The next fetch finds out whether the copy was lost.
+async fn keep_copy_alive(
+    client: Client,
+    replica: (NodeId, GroupId),
+    copy: ShardCopyId,
+    received: Arc<AtomicU64>,
+) {
+    loop {
+        sleep(KEEP_ALIVE_INTERVAL).await;
+        let step = BackupStep::KeepAlive { copy, received: received.load(Ordering::Relaxed) };
+        if let Err(error) = send_backup_request(&client, replica, step).await {
+            tracing::debug!(group = %replica.1, ?error, "cannot keep the copy alive");
+        }
     }
 }
 

@@ -63,7 +63,11 @@ impl NodeDisk {
 
     /// The data directory, if `draft` or its temporary files are on the same disk.
     pub(crate) fn data_on_disk_of(&self, draft: &PartialBackupGuard) -> Option<&Path> {
-        let folders = [draft.temporary_folder(), draft.folder().address.as_path()];
+        self.data_beside(&[draft.temporary_folder(), draft.folder().address.as_path()])
+    }
+
+    /// The data directory, if one of the `folders` is on the same disk.
+    pub(crate) fn data_beside(&self, folders: &[&Path]) -> Option<&Path> {
         self.node_data
             .as_deref()
             .filter(|data| folders.iter().any(|folder| is_same_file_system(folder, data)))

@@ -36,6 +36,8 @@ pub(crate) struct BackupPacer {
     activity: Option<ClientActivityMonitor>,
     step_began_at: Instant,
     rest_ends_at: Instant,
+    /// From when on an adaptive pacer does not rest.
+    full_speed_at: Option<Instant>,
 }
 
 impl BackupPacer {
@@ -51,7 +53,7 @@ impl BackupPacer {
 
     pub(crate) fn at_rate(bytes_per_second: u64) -> Self {
         let now = Instant::now();
-        Self { bytes_per_second, activity: None, step_began_at: now, rest_ends_at: now }
+        Self { bytes_per_second, activity: None, step_began_at: now, rest_ends_at: now, full_speed_at: None }
     }
 
     fn adaptive(activity: ClientActivityMonitor) -> Self {
@@ -63,8 +65,14 @@ impl BackupPacer {
         Self::adaptive(ClientActivityMonitor { nodes: vec![Arc::default()], samplers: JoinSet::new() })
     }
 
+    /// Gives way to clients only for `time`. Work that recurs must end before it is due again, or it falls ever further behind.
+    pub(crate) fn limit_rests_to(&mut self, time: Duration) {
+        self.full_speed_at = Instant::now().checked_add(time);
+    }
+
     pub(crate) fn is_at_full_speed(&self) -> bool {
-        self.activity.as_ref().is_some_and(ClientActivityMonitor::is_idle)
+        let is_late = self.full_speed_at.is_some_and(|at| Instant::now() >= at);
+        self.activity.as_ref().is_some_and(|activity| is_late || activity.is_idle())
     }
 
     /// Doubles the lowest adaptive rate. The user's rate stays.
@@ -82,7 +90,7 @@ impl BackupPacer {
         let time_at_rate = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
         self.rest_ends_at = match &self.activity {
             None => (self.rest_ends_at + time_at_rate).max(now),
-            Some(activity) if activity.is_idle() => now,
+            Some(_) if self.is_at_full_speed() => now,
             Some(_) => self.rest_ends_at.max(now + time_at_rate.saturating_sub(work).min(work * REST_FACTOR)),
         };
     }
@@ -183,5 +191,10 @@ mod tests {
             assert_eq!(rest_ms(BackupPacer::for_busy_cluster(), work_ms).await, expected_ms);
         }
         assert_eq!(rest_ms(BackupPacer::at_rate(1 << 20), 2).await, 998);
+        for (limit_ms, expected_ms) in [(1_000, 30), (1, 0)] {
+            let mut pacer = BackupPacer::for_busy_cluster();
+            pacer.limit_rests_to(Duration::from_millis(limit_ms));
+            assert_eq!(rest_ms(pacer, 2).await, expected_ms);
+        }
     }
 }

@@ -1,12 +1,13 @@
 //! Writes a backup from a snapshot, which is of a running cluster or of stopped nodes.
 
 use super::assembly::{ClusterDataTotals, take_inventory, write_entries_and_tombstones};
-use super::cluster_copy::{BackupClusterMetadata, ClusterSnapshot};
+use super::cluster_copy::ClusterSnapshot;
 use super::files::{ChunkSource, copy_chunks};
+use super::group::PartialGroupSnapshot;
 use super::last_write::by_first_shard;
 use super::pacing::BackupPacer;
 use crate::error::Error;
-use crate::format::damage::BackupDamage;
+use crate::format::damage::{BackupDamage, ChunkSet};
 use crate::format::draft::PartialBackupGuard;
 use crate::format::inventory::BackupInventory;
 use crate::format::manifest::{
@@ -20,7 +21,21 @@ use crate::observer::{Observer, Stage};
 use crate::random_id::random_u64;
 use crate::retention::base::BaseBackup;
 use crate::retention::format_utc;
+use crate::store::path::BackupPath;
 use kvserver::RecoveryKey;
+use kvserver::service::SpaceJson;
+use std::borrow::Borrow;
+
+/// What was written to a draft, and what its manifest says of that.
+pub(crate) struct DraftContents {
+    pub(crate) totals: ClusterDataTotals,
+    pub(crate) parts: Vec<PartChecksum>,
+    pub(crate) packs: Vec<PartChecksum>,
+    pub(crate) file_bytes: Option<u64>,
+    pub(crate) damage: Option<BackupDamage>,
+    pub(crate) incomplete_trees: Vec<String>,
+    pub(crate) sealed_signing_key: Option<String>,
+}
 
 /// Turns a snapshot and its chunks into the backup `draft`. `known` has the fields that do not follow from these.
 pub(crate) async fn write_snapshot(
@@ -38,45 +53,81 @@ pub(crate) async fn write_snapshot(
         pace.charge_and_wait(written).await;
     };
     let inventory = take_inventory(&mut copied, observer).await?;
-    let (ClusterDataTotals { keys, bytes, has_long_values }, parts) =
+    let (totals, parts) =
         write_entries_and_tombstones((&mut copied, &inventory), earlier, folder, step).await?;
     drop(progress);
-    let (highest_revision, tree_revisions) = (copied.highest_revision(), copied.tree_revisions());
-    let group_times_ms = Vec::from_iter(copied.groups.iter().map(|group| group.time_ms));
-    let last_writes_ms = by_first_shard(&copied.moment.owners, &group_times_ms);
+    let since = base.as_ref().map(|base| base.reference_relative_to(draft.final_path())).transpose()?;
+    let known = describe_snapshot(&copied, BackupManifest { since, ..known })?;
     // Frees the disk space of the groups' copies.
-    drop(copied.groups);
-    let missing_shards = copied.moment.missing_shards();
-    let BackupClusterMetadata { taken_ms, listed: spaces, .. } = copied.moment;
+    drop(copied);
     warn_of_unrecorded_blobs(&inventory, observer);
-    let recovery_key =
-        inventory.sealed_signing_key.as_deref().and_then(RecoveryKey::id_for).map(str::to_owned);
-    let (file_bytes, files) = (inventory.file_bytes(), StoredFiles::new(inventory.blobs, earlier));
-    let (packs, lost) = copy_chunks(chunks, folder, &files, pace, observer).await?;
+    let file_bytes = inventory.file_bytes();
+    let BackupInventory { blobs, incomplete_trees, sealed_signing_key, .. } = inventory;
+    let files = StoredFiles::new(blobs, earlier);
+    let (packs, lost) =
+        copy_chunks(chunks, folder, (&files, files.missing_chunks().await?), pace, observer).await?;
+    let damage = find_damage(&known.spaces, folder, &parts, earlier, &lost).await?;
+    commit_contents(
+        draft,
+        known,
+        DraftContents { totals, parts, packs, file_bytes, damage, incomplete_trees, sealed_signing_key },
+    )
+}
+
+/// Adds to `known` a new id, and what follows from the snapshot without reading its entries.
+pub(crate) fn describe_snapshot<G: Borrow<PartialGroupSnapshot>>(
+    copied: &ClusterSnapshot<G>,
+    known: BackupManifest,
+) -> Result<BackupManifest, Error> {
+    let group_times_ms = Vec::from_iter(copied.group_snapshots().map(|group| group.time_ms));
+    Ok(BackupManifest {
+        id: format!("{:016x}{:016x}", random_u64(), random_u64()),
+        missing_shards: copied.moment.missing_shards(),
+        highest_revision: copied.highest_revision(),
+        tree_revisions: copied.tree_revisions(),
+        taken_ms: copied.moment.taken_ms,
+        taken: format_utc(copied.moment.taken_ms, "%Y-%m-%dT%H:%M:%SZ")?,
+        last_writes_ms: by_first_shard(&copied.moment.owners, &group_times_ms),
+        spaces: copied.moment.listed.clone(),
+        ..known
+    })
+}
+
+/// Finds the owners of the `lost` chunks in the `parts` of a draft's `folder`, and the backups that it builds on.
+pub(crate) async fn find_damage(
+    spaces: &[SpaceJson],
+    folder: &BackupPath,
+    parts: &[PartChecksum],
+    earlier: &[StoredBackup],
+    lost: &ChunkSet,
+) -> Result<Option<BackupDamage>, Error> {
     let written = BackupPartReader::new(parts.iter().map(|part| folder.join(&part.name)).collect());
     let runs = [written].into_iter().chain(earlier.iter().map(StoredBackup::read_entries));
-    let damage = BackupDamage::find(&spaces, EntryMerger::new(runs.collect())?, &lost).await?;
+    BackupDamage::find(spaces, EntryMerger::new(runs.collect())?, lost).await
+}
+
+/// Completes the manifest that [`describe_snapshot`] began, and makes the backup appear.
+pub(crate) fn commit_contents(
+    draft: PartialBackupGuard,
+    known: BackupManifest,
+    contents: DraftContents,
+) -> Result<BackupManifest, Error> {
+    let DraftContents { totals, parts, packs, file_bytes, damage, incomplete_trees, sealed_signing_key } =
+        contents;
+    let ClusterDataTotals { keys, bytes, has_long_values } = totals;
+    let recovery_key = sealed_signing_key.as_deref().and_then(RecoveryKey::id_for).map(str::to_owned);
     let names =
         |files: &[PartChecksum]| -> Vec<String> { files.iter().map(|file| file.name.clone()).collect() };
     let manifest = BackupManifest {
         format: match file_bytes {
             _ if has_long_values => FORMAT_LONG_VALUES,
-            _ if !missing_shards.is_empty() => FORMAT_PARTIAL,
+            _ if known.is_partial() => FORMAT_PARTIAL,
             Some(_) => FORMAT_WITH_FILES,
             None => FORMAT,
         },
-        missing_shards,
-        missing_trees: inventory.incomplete_trees,
-        id: format!("{:016x}{:016x}", random_u64(), random_u64()),
-        highest_revision,
-        tree_revisions,
-        taken_ms,
-        last_writes_ms,
-        taken: format_utc(taken_ms, "%Y-%m-%dT%H:%M:%SZ")?,
-        since: base.as_ref().map(|base| base.reference_relative_to(draft.final_path())).transpose()?,
+        missing_trees: incomplete_trees,
         keys,
         bytes,
-        spaces,
         parts: names(&parts),
         files: file_bytes.map(|bytes| BackupFileContents { bytes, packs: names(&packs) }),
         damage,

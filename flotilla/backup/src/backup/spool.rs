@@ -6,7 +6,7 @@ use crate::error::Error;
 use crate::format::merge::{EntryMerger, PeekableEntries, SortedEntrySource};
 use common::btree::CollectBTree;
 use key_files::backup_entry::{BackupEntryOrTombstone, Encodable, EntrySortKey};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::marker::PhantomData;
@@ -17,6 +17,9 @@ use std::sync::Arc;
 
 /// Read buffer per run; there may be dozens of runs.
 const READ_BYTES: usize = 32 << 10;
+
+/// The read buffers of all runs, if there are thousands.
+const ALL_READ_BYTES: usize = 8 << 20;
 
 /// How much is written at once.
 const WRITE_BYTES: usize = 128 << 10;
@@ -34,6 +37,8 @@ pub(crate) struct EntrySpool<T> {
     last: Option<EntrySortKey>,
     /// For each cleared shard, the first run that still counts.
     cleared: BTreeMap<u32, usize>,
+    /// The shards that have entries.
+    shards: BTreeSet<u32>,
     /// The byte ranges that hold entries of only one space and run. All but the last fill a read buffer.
     extents: Vec<(u32, Range<u64>)>,
     of: PhantomData<T>,
@@ -58,6 +63,7 @@ impl<T: Encodable> EntrySpool<T> {
             runs: Vec::new(),
             last: None,
             cleared: BTreeMap::new(),
+            shards: BTreeSet::new(),
             extents: Vec::new(),
             of: PhantomData,
         })
@@ -71,6 +77,9 @@ impl<T: Encodable> EntrySpool<T> {
         let (start, begins_run) = (self.bytes, self.last.as_ref().is_none_or(|last| *last >= place));
         if begins_run {
             self.runs.push(start);
+        }
+        if self.last.as_ref().is_none_or(|last| last.shard != place.shard) {
+            self.shards.insert(place.shard);
         }
         let entry = BackupEntryOrTombstone { place, held };
         self.bytes +=
@@ -90,6 +99,22 @@ impl<T: Encodable> EntrySpool<T> {
     pub(crate) fn clear_shard(&mut self, shard: u32) {
         self.last = None;
         self.cleared.insert(shard, self.runs.len());
+        self.shards.remove(&shard);
+    }
+
+    /// Frees the disk space of all entries, except the current ones of the shards to keep.
+    pub(crate) fn retain_shards(&mut self, keeps: &dyn Fn(u32) -> bool) -> Result<(), Error> {
+        let mut kept = Self::new(&self.folder)?;
+        if self.shards.iter().copied().any(keeps) {
+            let mut entries = self.read_sorted()?;
+            while let Some((place, held)) = entries.next_if(|_| true)? {
+                if keeps(place.shard) {
+                    kept.add_entry(place, Some(held))?;
+                }
+            }
+        }
+        *self = kept;
+        Ok(())
     }
 
     /// Reads the current entries in order.
@@ -106,6 +131,21 @@ impl<T: Encodable> EntrySpool<T> {
         &mut self,
         is_wanted: impl Fn(u32) -> bool,
     ) -> Result<PeekableEntries<EntryMerger<SpoolRunReader<T>>>, Error> {
+        PeekableEntries::new(self.merge_runs(is_wanted)?)
+    }
+
+    /// As [`read_spaces`](Self::read_spaces), with the deletions.
+    pub(crate) fn read_changes(
+        &mut self,
+        is_wanted: impl Fn(u32) -> bool,
+    ) -> Result<PeekableEntries<SpooledChanges<T>>, Error> {
+        PeekableEntries::new(SpooledChanges(self.merge_runs(is_wanted)?))
+    }
+
+    fn merge_runs(
+        &mut self,
+        is_wanted: impl Fn(u32) -> bool,
+    ) -> Result<EntryMerger<SpoolRunReader<T>>, Error> {
         let skipped = self.extents.iter().filter(|(space, _)| !is_wanted(*space));
         let gaps = Arc::new(skipped.map(|(_, extent)| (extent.start, extent.end)).collect_map());
         let file = self.file.flush().and_then(|()| self.file.get_ref().try_clone());
@@ -116,7 +156,7 @@ impl<T: Encodable> EntrySpool<T> {
         let ends = self.runs.iter().skip(1).copied().chain([self.bytes]);
         let runs = self.runs.iter().zip(ends).enumerate().map(|(number, (&at, end))| SpoolRunReader {
             bytes: BufReader::with_capacity(
-                READ_BYTES,
+                READ_BYTES.min(ALL_READ_BYTES / self.runs.len()),
                 FileRangeReader { file: file.clone(), at, end, gaps: gaps.clone() },
             ),
             folder: self.folder.clone(),
@@ -126,7 +166,18 @@ impl<T: Encodable> EntrySpool<T> {
         });
         let mut runs: Vec<SpoolRunReader<T>> = runs.collect();
         runs.reverse();
-        PeekableEntries::new(EntryMerger::new(runs)?)
+        EntryMerger::new(runs)
+    }
+}
+
+/// A spool's entries, where a deletion is an entry that holds `None`.
+pub(crate) struct SpooledChanges<T: Encodable>(EntryMerger<SpoolRunReader<T>>);
+
+impl<T: Encodable> SortedEntrySource for SpooledChanges<T> {
+    type Held = Option<T>;
+
+    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<Option<T>>>, Error> {
+        Ok(self.0.next()?.map(|entry| BackupEntryOrTombstone { place: entry.place, held: Some(entry.held) }))
     }
 }
 

@@ -27,12 +27,12 @@ use std::path::Path;
 use test_support::damage::damaged;
 use test_support::memory::Bound;
 
-const SHARDS: u32 = 8;
+pub(crate) const SHARDS: u32 = 8;
 const OTHER: SpaceId = SpaceId(1);
 
 /// The time between commands, and the groups' start time on the backup machine's clock.
 const STEP_MS: u64 = 1_000;
-const BORN_MS: u64 = 1_000_000_000;
+pub(crate) const BORN_MS: u64 = 1_000_000_000;
 
 /// The initial TTL of expiring keys.
 const STAY_MS: u64 = 10_000_000;
@@ -41,11 +41,11 @@ const STAY_MS: u64 = 10_000_000;
 const CLOCKS_MS: u64 = 5_000;
 
 /// Two groups and a random generator.
-struct TestGroupPair {
-    machines: [KvMachine; 2],
-    index: u64,
-    time_ms: u64,
-    epoch: u64,
+pub(crate) struct TestGroupPair {
+    pub(crate) machines: [KvMachine; 2],
+    pub(crate) index: u64,
+    pub(crate) time_ms: u64,
+    pub(crate) epoch: u64,
     dice: StdRng,
 }
 
@@ -53,7 +53,7 @@ struct TestGroupPair {
 type Held = (Vec<u8>, u64, Option<u64>);
 
 impl TestGroupPair {
-    fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         let machines = [KvMachine::new(), KvMachine::new()];
         let dice = StdRng::seed_from_u64(seed);
         let mut groups = Self { machines, index: 0, time_ms: 0, epoch: 1, dice };
@@ -65,14 +65,14 @@ impl TestGroupPair {
         groups
     }
 
-    fn apply(&mut self, at: usize, command: &Command<'_>) {
+    pub(crate) fn apply(&mut self, at: usize, command: &Command<'_>) {
         (self.index, self.time_ms) = (self.index + 1, self.time_ms + STEP_MS);
         let moment = ApplyContext { index: self.index, time_ms: self.time_ms };
         self.machines[at].apply(moment, &proto::encode(command));
     }
 
     /// Advances both groups' time, as pausing writes does.
-    fn advance_time(&mut self) {
+    pub(crate) fn advance_time(&mut self) {
         (self.index, self.time_ms) = (self.index + 1, self.time_ms + STEP_MS);
         let nothing = proto::encode(&Command::Own { shards: ShardSet::default(), epoch: Epoch(1) });
         for machine in &mut self.machines {
@@ -80,16 +80,16 @@ impl TestGroupPair {
         }
     }
 
-    fn random_below(&mut self, below: u32) -> u32 {
+    pub(crate) fn random_below(&mut self, below: u32) -> u32 {
         self.dice.random_range(0..below)
     }
 
-    fn owner_of(&self, shard: ShardId) -> usize {
+    pub(crate) fn owner_of(&self, shard: ShardId) -> usize {
         usize::from(!matches!(self.machines[0].lifecycle(shard), proto::ShardState::Serving { .. }))
     }
 
     /// Applies a random put, delete, expiring put or sequence increment.
-    fn write(&mut self) {
+    pub(crate) fn write(&mut self) {
         let key = format!("k{}", self.random_below(60));
         let value = vec![b'v'; self.random_below(50) as usize];
         let (key, expect) = (key.as_bytes(), WritePrecondition::Any);
@@ -135,7 +135,7 @@ impl TestGroupPair {
     }
 
     /// Moves a shard to the other group.
-    fn move_shard(&mut self) {
+    pub(crate) fn move_shard(&mut self) {
         let shard = ShardId(self.random_below(SHARDS));
         let (from, copy) = (self.owner_of(shard), ShardCopyId(u64::MAX - self.epoch));
         let to = 1 - from;
@@ -261,7 +261,7 @@ impl TestGroupPair {
     }
 }
 
-fn move_command(shard: ShardId, epoch: Epoch, step: MoveStep<'_>) -> Command<'_> {
+pub(crate) fn move_command(shard: ShardId, epoch: Epoch, step: MoveStep<'_>) -> Command<'_> {
     Command::Move(MoveCommand { shard, epoch, step })
 }
 

@@ -1,0 +1,112 @@
+//! Records restore points: keeps the groups' copies open, and stores their changes at each interval.
+//!
+//! ```text
+//!   list the folder ─▶ hold collection ─▶ fetch changes ─▶ pause writes ─▶ write ─▶ commit ─▶ empty the spools ─▶ wake compaction
+//! ```
+//!
+//! Between points it fetches nothing, so a key that changes a thousand times is copied about once. This file decides when to try;
+//! `attempt` makes one try, and `writer` turns its snapshot into files.
+
+mod attempt;
+mod inventory;
+pub(crate) mod options;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+use super::compactor::BackgroundCompactor;
+use crate::automation::pauses::may_prune_backups;
+use crate::cluster::connector::Context;
+use crate::error::Error;
+use attempt::PointRecorder;
+use futures_util::future::LocalBoxFuture;
+use options::{RecorderEvent, RecorderOptions};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The wait after a failure. It doubles up to the interval.
+const FIRST_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// After failures for this long, the copies are released. That frees the nodes' memory and the spools.
+const OUTAGE_MAX: Duration = Duration::from_secs(600);
+
+/// How long to wait for the controller to say whether pruning is paused.
+const PRUNING_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Records points until their count is reached, or the future is dropped.
+///
+/// # Errors
+/// If the first point fails, which usually needs an operator. Later failures are events.
+pub fn record_points<'a>(
+    context: &'a Context,
+    options: &'a RecorderOptions,
+    mut on_event: impl FnMut(RecorderEvent) + 'a,
+) -> LocalBoxFuture<'a, Result<(), Error>> {
+    Box::pin(async move {
+        let mut recorder = PointRecorder::open(context, options).await?;
+        let recorded = record_at_intervals(&mut recorder, &mut on_event).await;
+        recorder.release_copies().await;
+        if let Some(compactor) = recorded? {
+            compactor.finish().await;
+        }
+        Ok(())
+    })
+}
+
+async fn record_at_intervals(
+    recorder: &mut PointRecorder<'_>,
+    on_event: &mut dyn FnMut(RecorderEvent),
+) -> Result<Option<BackgroundCompactor>, Error> {
+    let (context, options) = (recorder.context, recorder.options);
+    let (mut compactor, mut count, mut delay) = (None::<BackgroundCompactor>, 0_u64, Duration::ZERO);
+    let (mut retry_delay, mut failing_since) = (FIRST_RETRY_DELAY, None::<Instant>);
+    let node_data = options
+        .node_disk
+        .data_beside(&[options.folder.scratch_folder().as_path(), options.folder.address.as_path()]);
+    while options.count.is_none_or(|wanted| count < wanted) {
+        // Compaction writes during the wait, too.
+        let attempt = Box::pin(async {
+            sleep(delay).await;
+            Ok(recorder.record_point().await)
+        });
+        let attempt = options.node_disk.run_while_room(node_data, attempt).await;
+        match attempt {
+            Ok(Ok(point)) => {
+                let (duration, ended_at) = (point.duration, Instant::now());
+                on_event(RecorderEvent::Recorded(Box::new(point)));
+                let running =
+                    compactor.take().map_or_else(|| BackgroundCompactor::start(&recorder.folder), Ok)?;
+                compactor.insert(running).wake(may_prune(context).await);
+                delay = options.interval.saturating_sub(duration + ended_at.elapsed());
+                (count, retry_delay, failing_since) = (count + 1, FIRST_RETRY_DELAY, None);
+            }
+            Ok(Err(error)) | Err(error) if count == 0 => return Err(error),
+            Ok(Err(error)) => {
+                on_event(RecorderEvent::Failed(error));
+                if failing_since.get_or_insert_with(Instant::now).elapsed() >= OUTAGE_MAX {
+                    recorder.release_copies().await;
+                }
+                delay = retry_delay.min(options.interval);
+                retry_delay = delay.saturating_mul(2);
+            }
+            Err(shortage) => {
+                on_event(RecorderEvent::Failed(shortage));
+                (compactor, delay) = (None, Duration::ZERO);
+                recorder.release_copies().await;
+                sleep(options.interval).await;
+            }
+        }
+    }
+    Ok(compactor)
+}
+
+/// Points go on without a controller, but none is removed then.
+async fn may_prune(context: &Context) -> bool {
+    let why = match timeout(PRUNING_CHECK_TIMEOUT, may_prune_backups(context)).await {
+        Ok(Ok(may_prune)) => return may_prune,
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "no answer in time".to_owned(),
+    };
+    context.observer.warn(&format!("old restore points stay, because pruning may be paused: {why}"));
+    false
+}

@@ -1,0 +1,261 @@
+//! One attempt at a restore point, and the copies that stay open for the next.
+
+use super::options::{RecordedPoint, RecorderOptions};
+use super::writer::{PointDraft, PointWriter, WrittenPoint, free_recorded_changes, whole_shards};
+use crate::backup::cluster_copy::{BackupClusterMetadata, ClusterCopier, ClusterSnapshot};
+use crate::backup::collection_hold::CollectionHold;
+use crate::backup::files::{ChunkSource, omit_files};
+use crate::backup::group::GroupCopyDownload;
+use crate::backup::pacing::BackupPacer;
+use crate::backup::snapshot::describe_snapshot;
+use crate::backup::{REQUEST_TIMEOUT, SourceCluster};
+use crate::cluster::admin::fetch_cluster_id;
+use crate::cluster::chunk_client::ChunkClient;
+use crate::cluster::connector::Context;
+use crate::cluster::space_list::SpaceListFetcher;
+use crate::error::Error;
+use crate::format::manifest::{BackupManifest, StoredBackup};
+use crate::observer::Stage;
+use crate::points::folder::{NewPoint, PointFolder};
+use crate::retention::create_folders_durably;
+use futures_util::future::join_all;
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// After this many snapshots in a row were not stored, the recorder starts afresh: its spools or its chain may be the cause.
+const UNSTORED_SNAPSHOTS_MAX: u32 = 3;
+
+/// A point is dated after its base, unless the clocks were set back by more than this. They were wrong then, and that must not date
+/// all later points.
+const CLOCK_STEP_MS_MAX: u64 = 60_000;
+
+/// See the module.
+pub(super) struct PointRecorder<'a> {
+    pub(super) context: &'a Context,
+    pub(super) options: &'a RecorderOptions,
+    pub(super) folder: PointFolder,
+    cluster_id: Option<String>,
+    copies: Vec<GroupCopyDownload>,
+    writer: PointWriter,
+    unstored_snapshots: u32,
+}
+
+impl<'a> PointRecorder<'a> {
+    pub(super) async fn open(context: &'a Context, options: &'a RecorderOptions) -> Result<Self, Error> {
+        let cluster_id = fetch_cluster_id(context).await?;
+        let (rule, observer) = (options.retention.clone(), context.observer.clone());
+        let folder =
+            PointFolder::open(&options.folder, cluster_id.as_deref(), rule, options.interval, observer)?;
+        Ok(Self {
+            context,
+            options,
+            folder,
+            cluster_id,
+            copies: Vec::new(),
+            writer: PointWriter::default(),
+            unstored_snapshots: 0,
+        })
+    }
+
+    /// A caller that drops the future must release the copies.
+    pub(super) async fn record_point(&mut self) -> Result<RecordedPoint, Error> {
+        let began_at = Instant::now();
+        let recorded = self.try_record(began_at).await;
+        if self.unstored_snapshots >= UNSTORED_SNAPSHOTS_MAX {
+            self.start_afresh().await;
+        }
+        recorded
+    }
+
+    /// Frees the spools and the replicas' memory. The next point copies all groups again, and stores what differs.
+    pub(super) async fn release_copies(&mut self) {
+        join_all(self.copies.iter().map(GroupCopyDownload::release_replica_copy)).await;
+        self.copies.clear();
+    }
+
+    /// The next point also verifies the folder's latest chain, and is full if that is unusable.
+    async fn start_afresh(&mut self) {
+        (self.writer, self.unstored_snapshots) = (PointWriter::default(), 0);
+        self.release_copies().await;
+    }
+
+    async fn try_record(&mut self, began_at: Instant) -> Result<RecordedPoint, Error> {
+        // First, so that an unreachable destination costs the cluster no pause, and the spools no space.
+        let inherited = self.read_destination().await?;
+        let source = SourceCluster::connect_to_source(self.context, None).await?;
+        if self.cluster_id.is_some() && source.cluster_id != self.cluster_id {
+            return Err(Error::Invalid(
+                "the nodes belong to another cluster than the earlier restore points: use another folder"
+                    .into(),
+            ));
+        }
+        let chunks = Arc::new(ChunkClient::new(&source.client, self.context).await?);
+        let (without_files, observer) = (self.options.without_files, self.context.observer.clone());
+        let work = Box::pin(self.copy_and_write(&source, &chunks, &inherited, began_at));
+        match without_files {
+            true => work.await,
+            false => {
+                CollectionHold::run_while_held(source.client.clone(), chunks.clone(), false, observer, work)
+                    .await
+            }
+        }
+    }
+
+    /// Lists the folder. Returns the chain to build on, unless the recorder has a point of its own there.
+    async fn read_destination(&mut self) -> Result<Vec<StoredBackup>, Error> {
+        let path = &self.options.folder;
+        path.resume_after_outage();
+        // On a node, a missing folder may be a missing mount, with the node's own disk below it.
+        if !path.is_remote() && self.options.node_disk.node_data.is_none() && !path.address.is_dir() {
+            create_folders_durably(&path.address).map_err(|error| path.io_failure("create", error))?;
+        }
+        if let Some(last) = self.writer.last_manifest() {
+            if self.folder.has_intact_point(&last.id)? {
+                return Ok(Vec::new());
+            }
+            self.context
+                .observer
+                .warn("the last restore point is gone or damaged, so all groups are copied again");
+            self.start_afresh().await;
+        }
+        Ok(self.folder.latest_chain().await?.unwrap_or_default())
+    }
+
+    async fn copy_and_write(
+        &mut self,
+        source: &SourceCluster,
+        chunks: &ChunkClient,
+        inherited: &[StoredBackup],
+        began_at: Instant,
+    ) -> Result<RecordedPoint, Error> {
+        let base = self.writer.last_manifest().or(inherited.first().map(|base| &base.manifest));
+        let (base_id, base_ms) = base.map(|base| (base.id.clone(), base.taken_ms)).unzip();
+        let mut pace = BackupPacer::new(&source.client, None);
+        if !self.copies.is_empty() {
+            pace.limit_rests_to(self.options.interval / 2);
+        }
+        let (moment, pause) = self.take_snapshot(source, base_ms, &mut pace).await?;
+        self.unstored_snapshots += 1;
+        let mut copied = ClusterSnapshot {
+            groups: self.copies.iter_mut().map(|copy| &mut copy.snapshot).collect(),
+            moment,
+        };
+        let known = describe_snapshot(
+            &copied,
+            BackupManifest { shard_revisions: copied.shard_revisions(), ..source.describe_cluster() },
+        )?;
+        // No copy survives a rollback.
+        if whole_shards(&copied).contains(&true) {
+            self.folder.check_not_rolled_back(&known)?;
+        }
+        let begun = self.folder.begin_point(known.taken_ms, base_id.as_deref()).await?;
+        let NewPoint { draft, position, since, base_lock } = begun.ok_or_else(|| {
+            Error::Failed("the last restore point was removed or damaged while the next was taken".into())
+        })?;
+        let folder = draft.final_path().address.clone();
+        let draft =
+            PointDraft { draft, known: BackupManifest { point: Some(position), since, ..known }, inherited };
+        let WrittenPoint { manifest, changes, bytes, is_resync } = self
+            .writer
+            .write_point((&mut copied, ChunkSource::Cluster(chunks)), draft, pace, &*self.context.observer)
+            .await?;
+        drop(base_lock);
+        self.unstored_snapshots = 0;
+        if let Err(why) = free_recorded_changes(copied) {
+            self.context.observer.warn(&format!("the next restore point copies all groups again: {why}"));
+            self.release_copies().await;
+        }
+        Ok(RecordedPoint {
+            folder,
+            taken_ms: manifest.taken_ms,
+            manifest,
+            changes,
+            written_bytes: bytes,
+            duration: began_at.elapsed(),
+            pause,
+            is_resync,
+        })
+    }
+
+    /// Brings the copies to one instant; also returns the longest pause of writes.
+    async fn take_snapshot(
+        &mut self,
+        source: &SourceCluster,
+        base_ms: Option<u64>,
+        pace: &mut BackupPacer,
+    ) -> Result<(BackupClusterMetadata, Duration), Error> {
+        let (context, options) = (self.context, self.options);
+        let progress = context.observer.begin_stage(Stage::CopyGroups);
+        let (client, scratch) =
+            (source.client.with_deadline(REQUEST_TIMEOUT)?, options.folder.scratch_folder());
+        let copier = ClusterCopier {
+            client: &client,
+            spaces: SpaceListFetcher::new(context),
+            shards: source.cluster.shards,
+            folder: &scratch,
+            allows_partial: false,
+            // The point names an incomplete tree, and the first point after the import has it.
+            tree_timeout: Duration::ZERO,
+            is_continuous: true,
+            longest_pause: Cell::default(),
+            progress: &*progress,
+            observer: &*context.observer,
+        };
+        // This ends, because a new copy always suffices.
+        loop {
+            let mut moment = copier.copy_groups(&mut self.copies, pace).await?;
+            moment.taken_ms =
+                date_after_base(moment.taken_ms.saturating_add_signed(source.clock_offset_ms), base_ms);
+            if options.without_files {
+                omit_files(&mut moment);
+            }
+            let insufficient = self.take_insufficient_copies(&moment);
+            if insufficient.is_empty() {
+                return Ok((moment, copier.longest_pause.get()));
+            }
+            join_all(insufficient.iter().map(GroupCopyDownload::release_replica_copy)).await;
+        }
+    }
+
+    /// Removes the copies whose changes do not turn the last point into the cluster at `moment`.
+    fn take_insufficient_copies(&mut self, moment: &BackupClusterMetadata) -> Vec<GroupCopyDownload> {
+        let (lacks_a_space, mut insufficient) = (self.writer.lacks_a_space(moment), Vec::new());
+        for (index, copy) in std::mem::take(&mut self.copies).into_iter().enumerate() {
+            if (lacks_a_space && !copy.snapshot.recorded_shards.is_empty())
+                || copy.snapshot.needs_new_copy(&moment.shards_of(index), moment.taken_ms)
+            {
+                insufficient.push(copy);
+            } else {
+                self.copies.push(copy);
+            }
+        }
+        insufficient
+    }
+}
+
+fn date_after_base(now_ms: u64, base_ms: Option<u64>) -> u64 {
+    base_ms
+        .filter(|base_ms| base_ms.abs_diff(now_ms) <= CLOCK_STEP_MS_MAX)
+        .map_or(now_ms, |base_ms| now_ms.max(base_ms + 1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Times rise across a small step of the clocks, and recover from a base that is dated far ahead.
+    #[test]
+    fn points_are_dated_after_their_base() {
+        for (base_ms, expected_ms) in [
+            (None, 5_000),
+            (Some(1_000), 5_000),
+            (Some(5_000), 5_001),
+            (Some(9_000), 9_001),
+            (Some(u64::MAX), 5_000),
+        ] {
+            assert_eq!(date_after_base(5_000, base_ms), expected_ms);
+        }
+    }
+}

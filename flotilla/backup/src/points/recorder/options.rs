@@ -1,0 +1,56 @@
+//! What a recorder is told, and what it reports.
+
+use crate::backup::node_disk::NodeDisk;
+use crate::error::Error;
+use crate::format::manifest::BackupManifest;
+use crate::points::retention_rule::PointRetention;
+use crate::store::path::BackupPath;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// Where and how often to record restore points.
+#[derive(Debug)]
+pub struct RecorderOptions {
+    /// The folder of the points.
+    pub folder: BackupPath,
+    /// From the start of one point to the start of the next.
+    pub interval: Duration,
+    /// Which old points stay.
+    pub retention: PointRetention,
+    /// After how many points to stop; `None` for never.
+    pub count: Option<u64>,
+    /// Whether to leave out buckets, files, topics, logs and metrics.
+    pub without_files: bool,
+    /// The disk that the recorder must not fill.
+    pub node_disk: NodeDisk,
+}
+
+/// The outcome of one attempt.
+#[derive(Debug)]
+pub enum RecorderEvent {
+    /// A point is durable.
+    Recorded(Box<RecordedPoint>),
+    /// The recorder will try again.
+    Failed(Error),
+}
+
+/// A new restore point, and what it cost.
+#[derive(Debug)]
+pub struct RecordedPoint {
+    /// Its address.
+    pub folder: PathBuf,
+    /// Its manifest.
+    pub manifest: BackupManifest,
+    /// Its time, in milliseconds since 1970.
+    pub taken_ms: u64,
+    /// Its entries and tombstones.
+    pub changes: u64,
+    /// The size of these and of its chunks, before compression.
+    pub written_bytes: u64,
+    /// How long the attempt took.
+    pub duration: Duration,
+    /// The longest pause of writes as the recorder saw it, which includes its round trips.
+    pub pause: Duration,
+    /// Whether it is full or was compared with its chain, so that its cost followed the cluster's size.
+    pub is_resync: bool,
+}

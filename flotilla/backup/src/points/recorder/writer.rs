@@ -1,0 +1,234 @@
+//! Writes a snapshot of open copies as a point on top of the last one.
+//!
+//! Nothing is forgotten until a point is committed. So the attempt after a failure writes the same changes and the later ones, on the
+//! same base, and it does not matter whether the failed commit has taken effect.
+
+use super::inventory::IncrementalInventory;
+use crate::backup::assembly::{
+    ClusterDataTotals, ClusterSnapshotEntryIter, EntryFilter, WrittenEntries, write_difference,
+};
+use crate::backup::cluster_copy::{BackupClusterMetadata, ClusterSnapshot};
+use crate::backup::files::{ChunkSource, copy_chunks};
+use crate::backup::group::PartialGroupSnapshot;
+use crate::backup::pacing::BackupPacer;
+use crate::backup::snapshot::{DraftContents, commit_contents, find_damage};
+use crate::error::Error;
+use crate::format::damage::{BackupDamage, ChunkSet};
+use crate::format::draft::PartialBackupGuard;
+use crate::format::inventory::BackupInventory;
+use crate::format::manifest::{BackupManifest, StoredBackup, merge_chain};
+use crate::format::parts::PartChecksum;
+use crate::format::stored_files::StoredFiles;
+use crate::observer::{Observer, Stage};
+use crate::store::path::BackupPath;
+use key_files::backup_entry::EntrySortKey;
+use proto::{GroupKnownSpaces, ShardId, SpaceId, SpaceLookupStatus};
+use std::path::PathBuf;
+
+pub(super) type BorrowedSnapshot<'a> = ClusterSnapshot<&'a mut PartialGroupSnapshot>;
+
+/// What the recorder remembers of its points. A new writer needs new copies.
+#[derive(Default)]
+pub(super) struct PointWriter {
+    last: Option<LastPoint>,
+    inventory: IncrementalInventory,
+}
+
+struct LastPoint {
+    folder: PathBuf,
+    manifest: BackupManifest,
+    spaces: GroupKnownSpaces,
+    lost_chunks: ChunkSet,
+}
+
+/// A point that is about to be written.
+pub(super) struct PointDraft<'a> {
+    pub(super) draft: PartialBackupGuard,
+    /// The fields that do not follow from its entries.
+    pub(super) known: BackupManifest,
+    /// The chain on which a writer's first point builds; empty for a full point, and for later ones.
+    pub(super) inherited: &'a [StoredBackup],
+}
+
+/// A point that is committed.
+pub(super) struct WrittenPoint {
+    pub(super) manifest: BackupManifest,
+    pub(super) changes: u64,
+    pub(super) bytes: u64,
+    pub(super) is_resync: bool,
+}
+
+impl PointWriter {
+    /// The manifest of the last point that is known to be committed.
+    pub(super) fn last_manifest(&self) -> Option<&BackupManifest> {
+        self.last.as_ref().map(|last| &last.manifest)
+    }
+
+    /// Whether `moment` includes a space that the last point left out as files, and whose keys the copies have thus forgotten.
+    pub(super) fn lacks_a_space(&self, moment: &BackupClusterMetadata) -> bool {
+        self.last
+            .as_ref()
+            .is_some_and(|last| moment.spaces.live.iter().any(|space| !is_kept(&last.spaces, *space)))
+    }
+
+    /// Writes and commits a point. The caller then calls [`free_recorded_changes`].
+    pub(super) async fn write_point(
+        &mut self,
+        (copied, chunks): (&mut BorrowedSnapshot<'_>, ChunkSource<'_>),
+        PointDraft { draft, known, inherited }: PointDraft<'_>,
+        mut pace: BackupPacer,
+        observer: &dyn Observer,
+    ) -> Result<WrittenPoint, Error> {
+        let (entries, is_resync) =
+            self.write_entries(copied, inherited, draft.folder(), &mut pace, observer).await?;
+        let files = StoredFiles::new(self.inventory.new_blobs(), &[]);
+        let missing = find_missing_chunks(&files, inherited, observer).await?;
+        let wanted_bytes = chunk_bytes(&files, &missing);
+        let (packs, lost) = copy_chunks(chunks, draft.folder(), (&files, missing), pace, observer).await?;
+        let bytes = entries.bytes + wanted_bytes - chunk_bytes(&files, &lost);
+        let (lost_chunks, damage) =
+            self.update_damage(lost, &known, (draft.folder(), &entries.parts[..]), inherited).await?;
+        let has_estimated_totals = whole_shards(copied).contains(&false);
+        let contents = DraftContents {
+            totals: if has_estimated_totals { estimate_totals(copied) } else { entries.totals },
+            parts: entries.parts,
+            packs,
+            file_bytes: self.inventory.file_bytes(),
+            damage,
+            incomplete_trees: self.inventory.incomplete_trees.iter().cloned().collect(),
+            sealed_signing_key: self.inventory.sealed_signing_key.clone(),
+        };
+        let folder = draft.final_path().address.clone();
+        let manifest = commit_contents(draft, BackupManifest { has_estimated_totals, ..known }, contents)?;
+        self.inventory.mark_recorded();
+        self.last = Some(LastPoint {
+            folder,
+            manifest: manifest.clone(),
+            spaces: copied.moment.spaces.clone(),
+            lost_chunks,
+        });
+        Ok(WrittenPoint { manifest, changes: entries.count, bytes, is_resync })
+    }
+
+    /// Also returns whether that took more than the changes: a whole shard, or the tombstones of a dropped space.
+    async fn write_entries(
+        &mut self,
+        copied: &mut BorrowedSnapshot<'_>,
+        inherited: &[StoredBackup],
+        folder: &BackupPath,
+        pace: &mut BackupPacer,
+        observer: &dyn Observer,
+    ) -> Result<(WrittenEntries, bool), Error> {
+        let progress = observer.begin_stage(Stage::WriteKeys);
+        let (whole, spaces, listed) =
+            (whole_shards(copied), copied.moment.spaces.clone(), copied.moment.listed.clone());
+        let is_replaced = |place: &EntrySortKey| {
+            whole.get(place.shard as usize) != Some(&false) || !is_kept(&spaces, SpaceId(place.space))
+        };
+        // The inventory may also know a space that only a failed point has seen.
+        if whole.contains(&true) || !self.inventory.spaces.is_subset(&spaces.live) {
+            self.inventory.remove_keys(&is_replaced);
+        }
+        self.inventory.spaces.clone_from(&spaces.live);
+        let changes = ClusterSnapshotEntryIter::new(copied, EntryFilter::ForInventory)?;
+        self.inventory.apply_changes(&listed, changes, observer).await?;
+        let is_resync = whole.contains(&true)
+            || self.last.as_ref().is_some_and(|last| !last.spaces.live.is_subset(&spaces.live));
+        let earlier = if is_resync { self.open_chain(inherited, folder)? } else { Vec::new() };
+        let now = (
+            ClusterSnapshotEntryIter::new(copied, EntryFilter::WithoutBlobRecords)?,
+            self.inventory.changed_records(),
+        );
+        let step = async |written: u64| {
+            progress.advance(written);
+            pace.charge_and_wait(written).await;
+        };
+        Ok((write_difference(now, &earlier, &is_replaced, folder, step).await?, is_resync))
+    }
+
+    /// Adds the chunks that earlier points lacked to the newly `lost` ones. Their owners are searched only if one has changed.
+    async fn update_damage(
+        &self,
+        mut lost: ChunkSet,
+        known: &BackupManifest,
+        (folder, parts): (&BackupPath, &[PartChecksum]),
+        inherited: &[StoredBackup],
+    ) -> Result<(ChunkSet, Option<BackupDamage>), Error> {
+        lost.extend(self.last.iter().flat_map(|last| &last.lost_chunks));
+        if !lost.iter().any(|(blob, _)| self.inventory.changed_blobs.contains(blob)) {
+            return Ok((lost, self.last_manifest().and_then(|last| last.damage.clone())));
+        }
+        lost.retain(|(blob, _)| self.inventory.includes(*blob));
+        let damage =
+            find_damage(&known.spaces, folder, parts, &self.open_chain(inherited, folder)?, &lost).await?;
+        Ok((lost, damage))
+    }
+
+    /// The base's chain, through the connection of `store`.
+    fn open_chain(&self, inherited: &[StoredBackup], store: &BackupPath) -> Result<Vec<StoredBackup>, Error> {
+        match &self.last {
+            Some(last) => StoredBackup::open_backup(store.with_address(&last.folder))?.lock_with_ancestors(),
+            None => Ok(inherited.to_vec()),
+        }
+    }
+}
+
+/// Empties the spools of a snapshot whose point is committed. After a failure, the copies are of no use.
+pub(super) fn free_recorded_changes(copied: BorrowedSnapshot<'_>) -> Result<(), Error> {
+    let ClusterSnapshot { groups, moment } = copied;
+    groups
+        .into_iter()
+        .enumerate()
+        .try_for_each(|(index, group)| group.mark_recorded(&moment.shards_of(index), moment.taken_ms))
+}
+
+/// For each shard, whether the snapshot has all its entries, and not only changes.
+pub(super) fn whole_shards(copied: &BorrowedSnapshot<'_>) -> Vec<bool> {
+    let is_whole =
+        |shard: u32| copied.owner_of(shard).is_none_or(|group| !group.recorded_shards.contains(&shard));
+    (0..).take(copied.moment.owners.len()).map(is_whole).collect()
+}
+
+fn is_kept(spaces: &GroupKnownSpaces, space: SpaceId) -> bool {
+    !matches!(spaces.standing(space), SpaceLookupStatus::Dropped)
+}
+
+/// The groups' own counts. They include what backups leave out, such as the history of trees.
+fn estimate_totals(copied: &BorrowedSnapshot<'_>) -> ClusterDataTotals {
+    let usage_of = |shard: u32| copied.owner_of(shard)?.usage.get(&ShardId(shard));
+    let mut totals = ClusterDataTotals::default();
+    for (space, keys, bytes) in (0..).take(copied.moment.owners.len()).filter_map(usage_of).flatten() {
+        if is_kept(&copied.moment.spaces, *space) {
+            totals.keys += keys;
+            totals.bytes += bytes;
+        }
+    }
+    totals
+}
+
+/// The chunks of new `files` that the `inherited` chain cannot supply. Only the blobs of its latest point count: compaction may drop
+/// the others at any time.
+async fn find_missing_chunks(
+    files: &StoredFiles,
+    inherited: &[StoredBackup],
+    observer: &dyn Observer,
+) -> Result<ChunkSet, Error> {
+    let mut missing = files.missing_chunks().await?;
+    if let Some(base) = inherited.first().filter(|_| !missing.is_empty()) {
+        let owned =
+            BackupInventory::read(&base.manifest.spaces, merge_chain(inherited)?, observer, |_, _, _| ())
+                .await?;
+        let stored = StoredFiles::new(owned.blobs, inherited);
+        let lost = stored.missing_chunks().await?;
+        missing.retain(|chunk| !stored.contains(files.blob(chunk.0)) || lost.contains(chunk));
+    }
+    Ok(missing)
+}
+
+fn chunk_bytes(files: &StoredFiles, chunks: &ChunkSet) -> u64 {
+    chunks
+        .iter()
+        .map(|(id, number)| files.blob(*id).chunk_range(*number))
+        .map(|range| range.end - range.start)
+        .sum()
+}
