@@ -8,6 +8,7 @@
 
 pub(crate) mod backup_view;
 mod chunk_index;
+pub(crate) mod cluster_view;
 pub(crate) mod compare;
 pub(crate) mod expansion;
 pub(crate) mod kinds;
@@ -16,3 +17,6 @@ mod record_file;
 pub(crate) mod selector;
 pub(crate) mod sorted_items;
 mod sorter;
+pub(crate) mod space_kind;
+pub(crate) mod space_roles;
+mod space_writer;

@@ -28,6 +28,7 @@ mod inspect;
 mod kinds;
 mod listing;
 mod lost_shards;
+mod node_keys;
 mod observer;
 mod offline;
 mod points;
@@ -62,7 +63,10 @@ pub use points::retention_rule::PointRetention;
 pub use points::time::{PointTime, parse_point_time};
 pub use recovery::Recovery;
 pub use report::BackupReport;
-pub use restore::{REVISIONS_ABOVE_MAX, Restore, RestoreOptions, RestoreReport, restore_only_signing_key};
+pub use restore::{
+    REVISIONS_ABOVE_MAX, Restore, RestoreOptions, RestorePreviewReport, RestoreReport, RestoredData,
+    fetch_scheduled_destination, preview_restore, restore_only_signing_key,
+};
 pub use retention::removal::delete_backup;
 pub use store::address::{bucket_name, resolve_address};
 pub use store::path::BackupPath;

@@ -45,12 +45,19 @@ pub enum Stage {
     RestoreChunks(u64),
     /// Writes this many keys to a cluster.
     RestoreKeys(u64),
+    /// Creates, changes or deletes this many items in a cluster.
+    ApplyChanges(u64),
 }
 
 /// A step that loses data, and needs consent.
 pub enum Question<'a> {
     /// The keys of another cluster's backup will replace this cluster's.
     ReplaceKeys,
+    /// `--replace` will undo what was written since the backup.
+    ReplaceData {
+        /// The counts of the changes, in whole lines.
+        preview: &'a str,
+    },
     /// The directories hold two histories, and the backup will have only one.
     DropHistory(&'a StoppedCluster),
     /// Groups will be given up.

@@ -42,7 +42,6 @@ use crate::format::merge::SortedEntrySource;
 use crate::kinds::find_space_id;
 use crate::lost_shards::repair_lost_shards;
 use crate::observer::{Question, Stage};
-use crate::store::path::BackupPath;
 use checkpoint::{PreRestoreState, RestoreCheckpoint, RestoreOwnershipClaim};
 use client::{Client, WritePrecondition};
 use common::btree::CollectBTree;
@@ -137,15 +136,20 @@ pub fn preview_restore<'a>(
     })
 }
 
-/// Restores nothing but the key that S3 keys derive from. It can be repeated.
+/// Restores nothing but the key that S3 keys derive from. It can be repeated. A dry run only looks for the key in the backup.
 pub async fn restore_only_signing_key(
     context: &Context,
-    folder: &BackupPath,
+    options: &RestoreOptions,
     recovery: &RecoveryKey,
+    is_dry_run: bool,
 ) -> Result<(), Error> {
+    let folder = &point::find_source(context, options).await?;
     let chain = StoredBackup::open_backup(folder)?.lock_with_ancestors()?;
     verify_backups(&chain, false, &*context.observer).await?;
     let sealed = RestoreContents::read(&chain, &[], context.observer.clone()).await?.sealed_signing_key;
+    if is_dry_run {
+        return sealed.map(drop).ok_or_else(|| Error::Failed("the backup has no signing key".to_owned()));
+    }
     signing_key::restore_signing_key(context, sealed.as_deref(), recovery).await
 }
 

@@ -31,6 +31,7 @@ impl Observer for TerminalObserver {
             Stage::ReadKeys(keys) => progress_bar(Some(keys), "keys").with_message("read"),
             Stage::VerifyFiles => progress_bar(None, "files"),
             Stage::RestoreChunks(bytes) => progress_bar(Some(bytes), "bytes"),
+            Stage::ApplyChanges(changes) => progress_bar(Some(changes), "changes"),
             Stage::RestoreKeys(keys) => progress_bar(Some(keys), "keys"),
         }))
     }
@@ -61,6 +62,12 @@ impl TerminalObserver {
             // Scripts that copy data between clusters only get the warning, because they must keep working.
             Question::ReplaceKeys if require_terminal("keys").is_err() => Ok(()),
             Question::ReplaceKeys => ask_confirmation("Replace them? [y/N] ".to_owned()).await,
+            Question::ReplaceData { preview } => {
+                write_stderr(preview).map_err(Failure::from_error)?;
+                require_terminal("what was written there since the backup")?;
+                ask_confirmation("Put this back, and lose what was written there since? [y/N] ".to_owned())
+                    .await
+            }
             Question::DropHistory(cluster) => confirm_history(cluster).await,
             Question::GiveUp { groups, .. } => {
                 require_terminal(format!("{groups} with its data"))?;

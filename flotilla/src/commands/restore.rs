@@ -1,16 +1,19 @@
-//! `flotilla restore`: loads a backup into a cluster of any layout.
+//! `flotilla restore`: loads a backup into a cluster of any layout, or puts parts of a running one back.
+
+mod summary;
 
 use crate::commands::admin::connector::command_context;
 use crate::commands::backup::storage::StorageArgs;
-use crate::commands::backup::summary::{describe_files, with_file_bytes, with_missing_keys};
 use crate::commands::backup_error::{from_failure, into_failure};
 use crate::commands::interruption::{interruptible, run_until_signal};
 use crate::commands::observer::TerminalObserver;
+use crate::commands::selection::SelectionArgs;
 use crate::commands::space::set_rules_command;
 use crate::commands::token::read_recovery_key;
 use clap::Args;
 use flotilla_backup::{
-    REVISIONS_ABOVE_MAX, Restore, RestoreOptions, RestoreReport, restore_only_signing_key,
+    Context, REVISIONS_ABOVE_MAX, Restore, RestoreOptions, fetch_scheduled_destination, preview_restore,
+    restore_only_signing_key,
 };
 use serde_json::json;
 use service_cli::arguments::parse_duration;
@@ -23,6 +26,7 @@ use std::fmt::Display;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::time::Duration;
+use summary::{format_summary, print_preview};
 use tokio::time::sleep;
 
 /// How long to wait after an interruption for spaces' rules to be reinstated, or for a nearly complete restore to finish.
@@ -38,7 +42,12 @@ and etcd users stay unchanged. A new cluster gets the backup's tokens in additio
 With --space only that space is restored, with its limits, access, sequences and TTLs; the cluster's other spaces and its tokens
 are not touched. The space must be missing or empty, unless --into-existing is given. --as restores it under another name.
 
-Files and topics are restored together, and only into a cluster that has neither, even with --into-existing. --space flotilla-files
+--prefix, --key, --redis-db, --bucket, --file, --topic and --app select other parts. They are compared with the running cluster, and
+only the differences are written. The destination must be missing or empty, unless --into-existing creates and changes, or
+--replace also deletes what the backup lacks. --replace without a selection puts all data back, but not tokens, certificates,
+the clock, registrations, logs or metrics.
+
+Otherwise files and topics are restored together, and only into a cluster that has neither, even with --into-existing. --space flotilla-files
 or --space flotilla-log restores only them. Persistent pub/sub topics also need --space pubsub, with them or afterwards.
 Logs and metrics come with them. They are added to the cluster's own, unless those have the same origin.
 
@@ -69,30 +78,38 @@ Exit codes:
 #[command(after_long_help = "Examples:
   flotilla restore backups/monday
   flotilla restore backups/monday --space billing --as billing-monday
-  flotilla restore backups/monday --tree etcd --into-existing")]
+  flotilla restore backups/monday --tree etcd --into-existing
+  flotilla restore --at '10 minutes ago' --prefix carts/ --replace --dry-run
+  flotilla restore --at '10 minutes ago' --app shop --replace")]
 pub(crate) struct RestoreArgs {
-    /// The backup's folder, or s3://BUCKET/PATH
-    folder: PathBuf,
-    /// Restore only this space; may be repeated
-    #[arg(long, value_name = "NAME")]
-    space: Vec<String>,
-    /// Restore that space under this name
-    #[arg(long = "as", value_name = "NAME", requires = "space")]
+    /// The backup's folder, or s3://BUCKET/PATH. With --at, a folder of restore points or dated backups; by default the schedule's
+    #[arg(required_unless_present = "at")]
+    folder: Option<PathBuf>,
+    /// Take the last point at or before this time, such as "10 minutes ago", a timestamp, or "latest"
+    #[arg(long, value_name = "TIME")]
+    at: Option<String>,
+    #[command(flatten)]
+    selection: SelectionArgs,
+    /// Restore that space, or whatever else is selected, under this name
+    #[arg(long = "as", value_name = "NAME", requires = "selection")]
     new_name: Option<String>,
-    /// Restore only this tree; may be repeated
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["space", "new_name", "without_files"])]
-    tree: Vec<String>,
+    /// Also delete what the backup lacks, so that the selection, or else the cluster, is as it was
+    #[arg(long, conflicts_with = "into_existing")]
+    replace: bool,
+    /// List what would be created, changed and deleted, and write nothing
+    #[arg(long)]
+    dry_run: bool,
     /// Allow restoring into a non-empty cluster, space or tree
     #[arg(long)]
     into_existing: bool,
     /// Keep the backup's retention, schedules, tokens and other automations paused afterwards, as for a drill
     #[arg(long)]
     paused: bool,
-    /// Do not ask before the keys of another cluster's backup replace this one's
+    /// Do not ask before the keys of another cluster's backup replace this one's, or before --replace
     #[arg(long)]
     yes: bool,
     /// Leave out the backup's buckets, files, topics, logs and metrics
-    #[arg(long, conflicts_with = "space")]
+    #[arg(long, conflicts_with_all = ["space", "tree", "bucket", "file", "topic"])]
     without_files: bool,
     /// The file from `flotilla token recovery-key`, with which the backup's S3 keys and chosen passwords keep working
     #[arg(long, value_name = "FILE")]
@@ -115,32 +132,60 @@ pub(crate) struct RestoreArgs {
     output: OutputFormat,
 }
 
+impl RestoreArgs {
+    async fn to_options(&self, context: &Context) -> Result<RestoreOptions, Failure> {
+        let selectors = self.selection.to_selectors(self.new_name.clone())?;
+        let address = match &self.folder {
+            Some(folder) => folder.clone(),
+            None => fetch_scheduled_destination(context).await.map_err(into_failure)?.into(),
+        };
+        let options = RestoreOptions {
+            folder: self.storage.resolve(&address)?,
+            at: self.at.clone(),
+            selectors,
+            into_existing: self.into_existing,
+            replaces: self.replace,
+            paused: self.paused,
+            without_files: self.without_files,
+            revisions_above: self.revisions_above,
+            tree_revisions_above: self.tree_revisions_above.or(self.revisions_above),
+            timeout: self.timeout,
+        };
+        if !options.is_bulk_load() && (self.recovery_key.is_some() || options.tree_revisions_above.is_some())
+        {
+            let why = "--recovery-key, --revisions-above and --tree-revisions-above need a whole backup, whole spaces or whole \
+                       trees, without --replace";
+            return Err(Failure::Usage(why.to_owned()));
+        }
+        Ok(options)
+    }
+}
+
 /// Runs the command.
 pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
     let context = command_context(&args.nodes, TerminalObserver { is_confirmed: args.yes });
-    if let (Some(file), true) = (&args.recovery_key, args.space == [access::SIGNING_SPACE]) {
-        let (key, folder) = (read_recovery_key(file)?, args.storage.resolve(&args.folder)?);
-        restore_only_signing_key(&context, &folder, &key).await.map_err(into_failure)?;
-        return Ok(args.output.write_text_or_json("the signing key is restored", json!({}))?);
-    }
     // Before signals are caught, which could not end a read that blocks on a pipe.
-    let folder = args.storage.resolve(&args.folder)?;
+    let options = args.to_options(&context).await?;
+    if let (Some(file), true) = (&args.recovery_key, args.selection.space == [access::SIGNING_SPACE]) {
+        let key = read_recovery_key(file)?;
+        restore_only_signing_key(&context, &options, &key, args.dry_run).await.map_err(into_failure)?;
+        let text = if args.dry_run {
+            "the backup has a signing key; nothing was written"
+        } else {
+            "the signing key is restored"
+        };
+        return Ok(args.output.write_text_or_json(text, json!({}))?);
+    }
+    if args.dry_run {
+        return print_preview(args.output, &preview_restore(&context, &options).await.map_err(into_failure)?)
+            .await;
+    }
     let key = Cell::new(args.recovery_key.as_deref().map(read_recovery_key));
     let (mut signals, mut restore) = (ShutdownSignalReceiver::install_handlers()?, Restore::default());
     let load_key = || key.take().transpose().map_err(from_failure);
     let writing = async {
-        let options = RestoreOptions {
-            folder: interruptible(folder).map_err(from_failure)?,
-            spaces: if args.tree.is_empty() { args.space } else { vec![client::tree::SPACE.to_owned()] },
-            trees: args.tree,
-            new_name: args.new_name,
-            into_existing: args.into_existing,
-            paused: args.paused,
-            without_files: args.without_files,
-            revisions_above: args.revisions_above,
-            tree_revisions_above: args.tree_revisions_above.or(args.revisions_above),
-            timeout: args.timeout,
-        };
+        let folder = interruptible(options.folder.clone()).map_err(from_failure)?;
+        let options = RestoreOptions { folder, ..options };
         restore.write_data(&context, &options, &load_key).await
     };
     let written = run_until_signal(&mut signals, writing, ": run the same command to resume").await;
@@ -187,21 +232,5 @@ async fn reinstate_space_rules(restore: &mut Restore, signals: &mut ShutdownSign
             "the space {name} may be open still: `{command}` gives it back the rules that it had, and so does the \
              next restore if this one did not finish"
         );
-    }
-}
-
-fn format_summary(
-    output: OutputFormat,
-    RestoreReport { manifest, keys, has_files }: &RestoreReport,
-) -> String {
-    let (taken, restored) =
-        (&manifest.taken, with_missing_keys(json!({"keys": keys, "taken": manifest.taken}), manifest));
-    match (output, has_files) {
-        (OutputFormat::Text, true) => {
-            format!("{keys} keys{} as of {taken}", describe_files(manifest))
-        }
-        (OutputFormat::Text, false) => format!("{keys} keys as of {taken}"),
-        (OutputFormat::Json, true) => with_file_bytes(restored, manifest).to_string(),
-        (OutputFormat::Json, false) => restored.to_string(),
     }
 }

@@ -44,12 +44,7 @@ pub(crate) struct SelectionArgs {
 impl SelectionArgs {
     /// Whether no flag is given.
     pub(crate) fn is_empty(&self) -> bool {
-        self.has_only_released_flags() && self.space.is_empty() && self.tree.is_empty()
-    }
-
-    /// Whether it selects everything, only whole spaces, or only whole trees.
-    pub(crate) fn has_only_released_flags(&self) -> bool {
-        self.item_filter().is_none() && self.wide_selectors().len() == self.space.len().max(self.tree.len())
+        self.item_filter().is_none() && self.wide_selectors().is_empty()
     }
 
     /// `new_name` is the value of `--as`.
@@ -145,13 +140,5 @@ mod tests {
         ] {
             assert_eq!(spell(line), None, "{line}");
         }
-    }
-
-    /// Only whole spaces or whole trees count as released selections.
-    #[test]
-    fn released_selections_are_recognised() {
-        let is_released = |line| parse(line).unwrap().has_only_released_flags();
-        assert!(["", "--space a --space b", "--tree a"].into_iter().all(is_released));
-        assert!(!["--space a --tree b", "--key a", "--topic a"].into_iter().any(is_released));
     }
 }

@@ -8,6 +8,7 @@ use super::record_file::{KeyedRecord, RecordRun, RecordWriter, decode_value, enc
 use super::selector::{KeyFilter, SelectorSet};
 use super::sorted_items::from_stored_expiry;
 use super::sorter::{RecordSorter, SortedTable};
+use super::space_roles::describe_space_rules;
 use crate::check::verify_backups;
 use crate::error::Error;
 use crate::format::manifest::{BackupManifest, StoredBackup, merge_chain};
@@ -108,6 +109,10 @@ impl BackupView {
 impl DataView for BackupView {
     fn space_names(&self) -> Vec<String> {
         self.space_ids.keys().cloned().collect()
+    }
+
+    fn describe_space_rules(&self, space: &str) -> String {
+        describe_space_rules(&self.manifest().spaces, space)
     }
 
     fn time(&self) -> ViewTime {

@@ -130,7 +130,7 @@ impl DataView for ClusterView {
             };
             let chunk =
                 self.chunks.read_chunk(blob, number).await.map_err(|why| failure(Code::Unavailable, &why))?;
-            chunk.ok_or_else(|| failure(Code::NotFound, "the cluster has lost it"))
+            chunk.ok_or_else(|| failure(Code::Internal, "the cluster has lost it"))
         })
     }
 }

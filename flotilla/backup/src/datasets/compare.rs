@@ -19,6 +19,8 @@ pub(crate) struct CompareOptions {
     pub(crate) deletes: bool,
     /// An expiry that an earlier run has moved by this much is unchanged too.
     pub(crate) expiry_shift_ms: i64,
+    /// Whether what a kind's restore leaves alone counts as unchanged.
+    pub(crate) is_restore: bool,
 }
 
 /// What turns the current view into the wanted one.
@@ -28,6 +30,12 @@ pub struct Comparison {
 }
 
 impl Comparison {
+    /// A line with the counts of each dataset that has changes.
+    pub fn describe_counts(&self) -> String {
+        let changed = self.datasets.iter().filter(|dataset| dataset.counts.changes() > 0);
+        Vec::from_iter(changed.map(|dataset| format!("  {}: {}\n", dataset.pair, dataset.counts))).concat()
+    }
+
     /// The sums over all datasets.
     pub fn totals(&self) -> ChangeCounts {
         let mut totals = ChangeCounts::default();
@@ -178,8 +186,12 @@ async fn join_listings(
             current = std::mem::replace(&mut next_current, current_items.next_item().await?);
         }
         current_contents += u64::from(current.as_ref().is_some_and(|item| item.class == ItemClass::Contents));
-        if let Some(item) = counts.count_item(wanted.as_ref(), current.as_ref(), options) {
-            let name = if wanted.is_some() { new_name(item) } else { item.name.clone() };
+        let name = wanted.as_ref().map(new_name).or_else(|| current.as_ref().map(|item| item.name.clone()));
+        let change = ItemChange { name: name.unwrap_or_default(), wanted, current };
+        if options.is_restore && pair.kind.is_left_alone(&change) {
+            change.current.iter().for_each(|item| counts.unchanged.add_item(item));
+        } else if counts.count_item(change.wanted.as_ref(), change.current.as_ref(), options).is_some() {
+            let ItemChange { name, wanted, current } = change;
             file.append_record(
                 &name,
                 &encode_value(&(wanted.map(StoredItem::from), current.map(StoredItem::from)))?,

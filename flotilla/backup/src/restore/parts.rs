@@ -201,7 +201,7 @@ impl<'a> PartRestore<'a> {
         let asked_at = Instant::now();
         if self.options.replaces {
             let preview =
-                format!("As of {}:\n{}", self.backup.manifest().taken, comparison.describe_counts());
+                format!("{totals}, as of {}\n{}", self.backup.manifest().taken, comparison.describe_counts());
             observer.confirm(Question::ReplaceData { preview: &preview }).await?;
         } else if origin.is_some() {
             observer.confirm(Question::ReplaceKeys).await?;

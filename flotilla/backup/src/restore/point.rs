@@ -8,7 +8,8 @@ use crate::cluster::connector::{AdminCall, Context};
 use crate::cluster::space_list::fetch_latest_spaces;
 use crate::datasets::cluster_view::peek_time;
 use crate::error::Error;
-use crate::points::{find_backup_at, find_backup_by_id, parse_point_time};
+use crate::points::lookup::{find_backup_at, find_backup_by_id};
+use crate::points::time::parse_point_time;
 use crate::store::path::BackupPath;
 use kvserver::service::{BackupStatusJson, RestorePointStatusJson};
 
