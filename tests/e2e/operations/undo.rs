@@ -1,4 +1,5 @@
 //! Restore points, and restores of parts into a running cluster.
 
 mod files;
+mod redis;
 mod schedule;
