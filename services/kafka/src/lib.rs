@@ -42,11 +42,13 @@ mod response_memory;
 mod restore;
 mod sasl;
 mod settings;
+mod topic_attachment;
 mod topic_id;
 mod transaction;
 
 use broker::Broker;
 use connection::{RequestBudget, serve_connection};
+use service_host::topic_attachment::TopicAttachment;
 use service_host::{
     ConnectHint, CustomSetting, Host, Listener, OffsetKeys, Parts, RestorePlan, Right, Service, Settings,
     Task, with_state,
@@ -109,6 +111,10 @@ impl Service for KafkaService {
             let options = at.options(r#"-X ssl.ca.location="$FLOTILLA_CA_FILE""#, sasl);
             format!("kcat -b {}{protocol}{options} -L", at.address())
         })]
+    }
+
+    fn topic_attachment(&self) -> Option<Box<dyn TopicAttachment>> {
+        Some(Box::new(topic_attachment::KafkaAttachment))
     }
 
     fn offset_keys(&self) -> &'static [OffsetKeys] {

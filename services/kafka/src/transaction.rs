@@ -22,5 +22,5 @@ mod sweep;
 pub(crate) use api::{TRANSACTION_TIMEOUT_MS_MAX, add_partitions_to_txn, end_txn, init_producer_id};
 pub(crate) use listing::{describe_transactions, list_transactions};
 pub(crate) use offsets::{add_offsets_to_txn, txn_offset_commit};
-pub(crate) use store::{DEADLINES, IDLE_ID_TTL, OFFSET_KEYS, record_key};
+pub(crate) use store::{DEADLINES, IDLE_ID_TTL, OFFSET_KEYS, RECORDS, find_commit, plan_abort, record_key};
 pub(crate) use sweep::sweep_forever;

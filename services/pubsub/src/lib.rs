@@ -39,6 +39,7 @@ mod topics;
 mod window;
 
 use service_cli::CliCommand;
+use service_host::topic_attachment::TopicAttachment;
 use service_host::{
     Automation, Command, ConnectHint, DataKind, Host, Listener, OffsetKeys, Parts, RequiredSpace,
     RestorePlan, Right, Service, Settings, Task, with_state,
@@ -104,6 +105,10 @@ impl Service for PubSubService {
 
     fn automations(&self) -> Vec<Automation> {
         vec![setting_cache::PUBSUB_RETENTION]
+    }
+
+    fn topic_attachment(&self) -> Option<Box<dyn TopicAttachment>> {
+        Some(Box::new(log_store::PubSubAttachment))
     }
 
     fn offset_keys(&self) -> &'static [OffsetKeys] {

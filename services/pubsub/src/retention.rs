@@ -8,7 +8,7 @@ use service_recipes::scan_prefix;
 use std::ops::Range;
 
 /// `pauses/START` holds the end of a time between a backup and its restore. It is a stored format.
-const PAUSES: &str = "pauses/";
+pub(crate) const PAUSES: &str = "pauses/";
 
 /// The oldest entries of a log, and the log's totals.
 #[derive(Debug, Default)]
@@ -93,14 +93,18 @@ pub(crate) fn parse_pause(key: &[u8], value: &[u8]) -> Option<Range<u64>> {
     Some(number(key.strip_prefix(PAUSES.as_bytes())?)?..number(value)?)
 }
 
-/// The time by which a setting judges age; `None` if it does not.
+/// The time by which a setting judges age; `None` if it does not. `topic_prefix` precedes the topic's own pauses.
 pub(crate) async fn time_for_age(
     host: &Host,
     setting: &TopicRetentionSetting,
+    topic_prefix: Option<&str>,
 ) -> Result<Option<ClusterTime>, Error> {
     let Some(age_ms) = setting.age_ms_max else { return Ok(None) };
-    let records = scan_prefix(&host.space(), PAUSES).await?;
-    let pauses = Vec::from_iter(records.iter().filter_map(|it| parse_pause(&it.key, &it.value)));
+    let mut pauses = Vec::new();
+    for scope in topic_prefix.into_iter().chain([""]) {
+        let records = scan_prefix(&host.space(), &[scope, PAUSES].concat()).await?;
+        pauses.extend(records.iter().filter_map(|it| parse_pause(&it.key[scope.len()..], &it.value)));
+    }
     let now = host.cluster_time().await?;
     let earliest_ms = time_without_pauses_ms(now.earliest_ms(), age_ms, &pauses);
     Ok(Some(ClusterTime::new(earliest_ms, now.latest_ms(), now.wall_offset_ms())))

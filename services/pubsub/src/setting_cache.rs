@@ -8,16 +8,16 @@ use client::{Client, Error, Range, Record, Value, WritePrecondition};
 use common::btree::CollectBTree;
 use service_bus_engine::TopicFilter;
 use service_host::{Automation, AutomationPauses, Host, Problem};
-use service_recipes::Mirror;
+use service_recipes::{Mirror, to_json};
 use std::collections::BTreeMap;
 use tokio::sync::watch;
 
 /// The key prefix of the settings.
-const SETTINGS: &str = "settings/";
+pub(crate) const SETTINGS: &str = "settings/";
 
 /// Ends the key of a setting's acknowledgement timeout; no topic contains a slash. The timeout has a key of its own because older nodes
 /// ignore a value with an unknown field, and would treat the topic as live.
-const ACK_SUFFIX: &str = "/ack";
+pub(crate) const ACK_SUFFIX: &str = "/ack";
 
 /// Every change of a setting writes this key, so that a removal can be conditional on all settings at once.
 pub(crate) const EPOCH_KEY: &str = "settings-epoch";
@@ -119,25 +119,33 @@ impl TopicSettingCache {
         setting: Option<&TopicRetentionSetting>,
         topic_id: Option<u64>,
     ) -> Result<(), Error> {
-        let limits = setting.map(TopicRetentionSetting::limits);
-        let ack_timeout_ms = setting.and_then(|setting| setting.ack_timeout_ms);
-        let ack = ack_timeout_ms
-            .map(|_| TopicRetentionSetting { ack_timeout_ms, ..TopicRetentionSetting::default() });
-        let mut transaction = self.client.transaction().put(EPOCH_KEY, "");
-        transaction = match topic_id {
-            Some(id) => transaction.put(topic_id_key(name), id.to_string()),
-            None => transaction.delete(topic_id_key(name)),
-        };
-        for (key, value) in [(setting_key(name), limits), (ack_timeout_key(name), ack)] {
+        let mut transaction = self.client.transaction();
+        for (key, value) in setting_writes(name, setting, topic_id) {
             transaction = match value {
-                Some(value) => {
-                    transaction.put(key, serde_json::to_vec(&value).expect("numbers are always JSON"))
-                }
+                Some(value) => transaction.put(key, value),
                 None => transaction.delete(key),
             };
         }
         transaction.commit().await.map(drop)
     }
+}
+
+/// The keys and values that store a setting; `None` deletes the key.
+pub(crate) fn setting_writes(
+    name: &str,
+    setting: Option<&TopicRetentionSetting>,
+    topic_id: Option<u64>,
+) -> [(String, Option<String>); 4] {
+    let limits = setting.map(TopicRetentionSetting::limits);
+    let ack_timeout_ms = setting.and_then(|setting| setting.ack_timeout_ms);
+    let ack =
+        ack_timeout_ms.map(|_| TopicRetentionSetting { ack_timeout_ms, ..TopicRetentionSetting::default() });
+    [
+        (EPOCH_KEY.to_owned(), Some(String::new())),
+        (topic_id_key(name), topic_id.map(|id| id.to_string())),
+        (setting_key(name), limits.as_ref().map(to_json)),
+        (ack_timeout_key(name), ack.as_ref().map(to_json)),
+    ]
 }
 
 fn describe_limits(topic: &str, value: &[u8]) -> Option<String> {
@@ -158,7 +166,7 @@ fn setting_key(name: &str) -> String {
     format!("{SETTINGS}{name}")
 }
 
-fn topic_id_key(name: &str) -> String {
+pub(crate) fn topic_id_key(name: &str) -> String {
     format!("setting-topic-ids/{name}")
 }
 

@@ -296,6 +296,13 @@ impl Subscription {
             if log.partitions != count {
                 return Ok(true);
             }
+            // A restored topic has brought the subscriber's position with it.
+            if let Some(subscriber) = self.wanted.subscriber.as_ref().filter(|_| position.log_id != log.id) {
+                let acked = Box::pin(store.acked_position(&address, subscriber)).await?;
+                if position.last_in(log) == 0 {
+                    position.last = acked.unwrap_or(0);
+                }
+            }
             let permit = outbox.acquire_page_permit().await;
             let page = Box::pin(store.read_after(&address, position.last_in(log), &outbox.memory)).await?;
             if page.lost > 0

@@ -85,6 +85,7 @@ pub use plan::KIND;
 pub use routes::parse_interval_mode;
 
 use service_cli::{CliCommand, CommandHelpGroup};
+use service_host::topic_attachment::TopicAttachment;
 use service_host::{Automation, DataKind, Host, OffsetKeys, Parts, RequiredSpace, Service, Task};
 use service_work_engine::{ExecutorFactory, TaskExecutor};
 use std::any::Any;
@@ -145,6 +146,10 @@ impl Service for StreamService {
 
     fn automations(&self) -> Vec<Automation> {
         vec![restore::STREAM_JOBS]
+    }
+
+    fn topic_attachment(&self) -> Option<Box<dyn TopicAttachment>> {
+        Some(Box::new(restore::StreamAttachment))
     }
 
     fn offset_keys(&self) -> &'static [OffsetKeys] {

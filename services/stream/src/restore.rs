@@ -3,17 +3,74 @@
 use crate::keys::{JOBS, SPACE};
 use crate::position::{LogPosition, SourcePosition};
 use crate::run::StreamCheckpoint;
+use futures_util::TryStreamExt;
+use service_host::dataset::{DataFuture, ViewRecord};
+use service_host::topic_attachment::{
+    KeyStep, TopicAttachment, TopicRestore, TopicWritePlan, TopicWriteSubject,
+};
 use service_host::{Automation, LoweredOffset, OffsetKeys, PartitionEnds};
 use service_recipes::{from_json, to_json};
 use service_work_engine::JOB_AUTOMATION;
 
+const CHECKPOINTS: &str = "heads/";
+
 pub(crate) const STREAM_JOBS: Automation = Automation::new(JOB_AUTOMATION.name, SPACE, JOBS);
 
-pub(crate) const OFFSET_KEYS: &[OffsetKeys] = &[OffsetKeys::new(SPACE, "heads/", lower_checkpoint)];
+pub(crate) const OFFSET_KEYS: &[OffsetKeys] = &[OffsetKeys::new(SPACE, CHECKPOINTS, lower_checkpoint)];
+
+/// Points the jobs that read a topic at its restored successor. A position goes back no further than to the new end, because the
+/// job's aggregates include the records before it. Restoring the jobs' space as well takes both back.
+pub(crate) struct StreamAttachment;
+
+impl TopicAttachment for StreamAttachment {
+    fn plan_restore<'a>(
+        &'a self,
+        restore: &'a TopicRestore<'a>,
+        plan: &'a mut TopicWritePlan,
+    ) -> DataFuture<'a, ()> {
+        Box::pin(async move {
+            let mut scan = restore.destination.view.scan(SPACE, CHECKPOINTS.as_bytes());
+            while let Some(record) = scan.try_next().await? {
+                let Some((moved, notes)) = move_checkpoint(&record, restore) else { continue };
+                let ViewRecord { key, value, .. } = record;
+                let steps = vec![
+                    KeyStep::require(SPACE, key.clone(), Some(value)),
+                    KeyStep::write(SPACE, key.clone(), Some(moved.into())),
+                ];
+                plan.add(TopicWriteSubject::Key(key), steps);
+                plan.warnings.extend(notes);
+            }
+            Ok(())
+        })
+    }
+}
+
+/// The new value and the warnings for a checkpoint in a predecessor of the restored topic.
+fn move_checkpoint(record: &ViewRecord, restore: &TopicRestore<'_>) -> Option<(String, Vec<String>)> {
+    let TopicRestore { source, destination, previous_id, .. } = restore;
+    let (job, id) = (parse_job(&record.key)?, destination.id?);
+    let mut checkpoint: StreamCheckpoint = from_json(&record.value)?;
+    let SourcePosition::Log(position) = &mut checkpoint.position else { return None };
+    let predecessors = [*previous_id, source.id.filter(|_| source.name == destination.name)];
+    if position.topic_id == id || !predecessors.contains(&Some(position.topic_id)) {
+        return None;
+    }
+    position.topic_id = id;
+    let mut notes = lower_position(job, position, &restore.ends_for(id));
+    notes.push(format!(
+        "the stream job {job} reads the restored topic {}: start it again if it has failed",
+        destination.name
+    ));
+    Some((to_json(&checkpoint), notes))
+}
+
+fn parse_job(key: &[u8]) -> Option<&str> {
+    Some(str::from_utf8(key).ok()?.split_once("{stream/")?.1.split_once('}')?.0)
+}
 
 /// A running attempt fails at its next commit, and the next one starts from the lowered position.
 fn lower_checkpoint(key: &[u8], value: &[u8], ends: &PartitionEnds) -> Option<LoweredOffset> {
-    let (job, _) = str::from_utf8(key).ok()?.split_once("{stream/")?.1.split_once('}')?;
+    let job = parse_job(key)?;
     let mut checkpoint: StreamCheckpoint = from_json(value)?;
     let SourcePosition::Log(position) = &mut checkpoint.position else { return None };
     let notes = lower_position(job, position, ends);

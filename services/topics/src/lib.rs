@@ -34,8 +34,9 @@ mod routes;
 mod socket;
 
 use service_cli::CliCommand;
+use service_host::dataset::DatasetKind;
 use service_host::{CustomSetting, DataKind, Host, Parts, Service, Task};
-use service_partitions::{Log, TopicData};
+use service_partitions::{Log, TopicData, TopicKind};
 
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {
@@ -68,6 +69,13 @@ impl Service for TopicsService {
 
     fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
         vec![Box::new(TopicData::default())]
+    }
+
+    fn dataset_kinds_among(&self, services: &[Box<dyn Service>]) -> Vec<Box<dyn DatasetKind>> {
+        let attachments = services.iter().filter_map(|service| service.topic_attachment()).collect();
+        vec![Box::new(TopicKind::new(attachments, |partition, offset, stored| {
+            service_recipes::to_json(&record::StoredRecord::new(partition, offset, stored))
+        }))]
     }
 
     fn parts(&self, host: &Host) -> Parts {

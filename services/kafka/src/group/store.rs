@@ -2,13 +2,16 @@
 //! so that a heartbeat or a commit can check it without moving the record. Both share a shard with the group's offsets, and
 //! change together, on condition of the old token.
 
-use super::record::{CONSUMER_PROTOCOL_LEVEL, GroupRecord};
+use super::record::{CONSUMER_PROTOCOL_LEVEL, GroupRecord, GroupState};
+use super::subscription::ANY_TOPIC;
 use crate::SPACE;
 use crate::error_code::ErrorCode;
 use client::{Client, Code, Consistency, Error, Range, Scan, Transaction, WritePrecondition};
 use service_host::Host;
+use service_host::topic_attachment::{KeyStep, TopicRestore};
 use service_partitions::{KAFKA_GROUPS as RECORDS, kafka_group_key as key};
 use service_recipes::missing_space_as_empty;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 const FENCES: &str = "group-fences/";
@@ -35,6 +38,44 @@ pub(crate) fn restart_retention(key: &[u8], value: &mut Vec<u8>, now_ms: u64) ->
 pub(crate) fn required_level(key: &[u8], value: &[u8]) -> Option<proto::FormatLevel> {
     (key.starts_with(RECORDS.as_bytes()) && decode(value).ok()?.consumer.is_some())
         .then_some(CONSUMER_PROTOCOL_LEVEL)
+}
+
+/// The id of the group that is stored as `value`, and the steps that remove its members, if a restore outdates their positions.
+/// `moved` has the groups whose offsets change. The coordinator finds another fencing token, and loads the group again.
+pub(crate) fn plan_eviction(
+    value: &[u8],
+    restore: &TopicRestore<'_>,
+    moved: &BTreeSet<String>,
+) -> Result<Option<(String, Vec<KeyStep>)>, proto::Error> {
+    let mut record = decode(value).map_err(proto::IntoError::into_error)?;
+    let summary = &mut record.summary;
+    let is_reading = summary.state != GroupState::Empty
+        && summary.protocol_type == "consumer"
+        && [restore.destination.name, ANY_TOPIC].iter().any(|name| summary.topics.contains(*name));
+    let is_outdated = moved.contains(&record.group_id) || (is_reading && restore.replaces_records());
+    if !is_outdated {
+        return Ok(None);
+    }
+    (summary.state, summary.protocol, summary.leader) = (GroupState::Empty, None, None);
+    summary.generation = summary.generation.saturating_add(1);
+    record.members.clear();
+    if let Some(consumer) = &mut record.consumer {
+        consumer.members.clear();
+    }
+    record.written_ms = restore.destination.view.time().cluster_ms;
+    let old_token = std::mem::replace(&mut record.fencing_token, format!("{:032x}", rand::random::<u128>()));
+    let fence = key(FENCES, &record.group_id);
+    let steps = vec![
+        KeyStep::require(SPACE, fence.clone(), Some(old_token.into())),
+        KeyStep::write(SPACE, fence, Some(record.fencing_token.clone().into())),
+        KeyStep::write(SPACE, routing_key(&record.group_id), Some(record.encode().into())),
+    ];
+    Ok(Some((record.group_id, steps)))
+}
+
+/// The condition that no consumer has joined a group that was not stored.
+pub(crate) fn require_absent(group_id: &str) -> KeyStep {
+    KeyStep::require(SPACE, key(FENCES, group_id), None)
 }
 
 /// A linearizable client for `space`, with the deadline of all requests for groups.

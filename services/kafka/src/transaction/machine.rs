@@ -233,9 +233,14 @@ impl TransactionRecord {
     /// Aborts the open transaction and fences its producer, if its timeout has passed.
     pub(super) fn abort_if_timed_out(&mut self, now_ms: u64) {
         if self.timeout_at_ms().is_some_and(|timeout_at_ms| now_ms >= timeout_at_ms) {
-            self.decide(false, self.epoch + 1, now_ms);
-            self.has_timed_out = true;
+            self.abort_and_fence(now_ms);
         }
+    }
+
+    /// Aborts the transaction, which must be open, as a timeout does.
+    pub(super) fn abort_and_fence(&mut self, now_ms: u64) {
+        self.decide(false, self.epoch + 1, now_ms);
+        self.has_timed_out = true;
     }
 
     /// Notes that all markers of the decided transaction are written.

@@ -12,9 +12,11 @@ use super::machine::{OpenTransaction, TransactionRecord, TransactionState};
 use crate::pending_offsets;
 use client::{Client, Code, Error, Range, Scan, Transaction, Value, WritePrecondition};
 use common::btree::CollectBTree;
+use service_host::dataset::ViewRecord;
+use service_host::topic_attachment::{KeyStep, TopicRestore};
 use service_host::{Host, LoweredOffset, OffsetKeys, PartitionEnds};
 use service_recipes::{from_json, missing_space_as_empty, stable_hash, to_json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The most bytes of a record with an open transaction. It leaves room for the offsets' keys in the commit.
@@ -26,7 +28,7 @@ pub(crate) const IDLE_ID_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
 /// How long the node that decided a transaction has for its markers, before others help.
 const MARKER_GRACE_MS: u64 = 1000;
 
-const RECORDS: &str = "transactions/";
+pub(crate) const RECORDS: &str = "transactions/";
 pub(crate) const DEADLINES: &str = "transaction-deadlines/";
 
 pub(crate) const OFFSET_KEYS: &[OffsetKeys] = &[OffsetKeys::new(crate::SPACE, RECORDS, lower_offsets)];
@@ -171,6 +173,44 @@ fn put_offsets(transaction: Transaction, committed: &OpenTransaction) -> Transac
         }
     }
     transaction
+}
+
+/// The producer id and number of a stored record's transaction, if that commits.
+pub(crate) fn find_commit(value: &[u8]) -> Option<(i64, u64)> {
+    let id = from_json::<TransactionRecord>(value)
+        .filter(|record| record.outcome() == Some(true))?
+        .transaction_id();
+    Some((id.producer.id, id.number))
+}
+
+/// The transactional id and the steps that abort its transaction, if a restore discards a part of it, or if it would overwrite the
+/// offsets of a `moved` group. The sweep writes the markers.
+pub(crate) fn plan_abort(
+    stored: &ViewRecord,
+    restore: &TopicRestore<'_>,
+    moved: &BTreeSet<String>,
+) -> Option<(String, Vec<KeyStep>)> {
+    let (id, mut record) = (parse_record_key(&stored.key)?, from_json::<TransactionRecord>(&stored.value)?);
+    let (open, topic) = (record.open()?, restore.destination);
+    let loses_records = open.topics.iter().any(|it| it.name == topic.name && Some(it.id) != topic.id);
+    let has_stale_offsets = open.groups.iter().any(|(group, topics)| {
+        let mut offsets = topics.get(topic.name).into_iter().flat_map(BTreeMap::values);
+        offsets.any(|offset| moved.contains(group) || Some(offset.topic_id) != topic.id)
+    });
+    if !loses_records && !has_stale_offsets {
+        return None;
+    }
+    let mut keys = index_keys(id, &record).into_keys().map(|key| (key, None)).collect_map();
+    record.abort_and_fence(topic.view.time().cluster_ms);
+    keys.extend(
+        index_keys(id, &record).into_iter().map(|(key, value)| (key, Some(client::Bytes::from(value)))),
+    );
+    let mut steps = vec![
+        KeyStep::require(crate::SPACE, record_key(id), Some(stored.value.clone())),
+        KeyStep::write(crate::SPACE, record_key(id), Some(to_json(&record).into())),
+    ];
+    steps.extend(keys.into_iter().map(|(key, value)| KeyStep::write(crate::SPACE, key, value)));
+    Some((id.to_owned(), steps))
 }
 
 /// Lowers the offsets that an open transaction will commit. Its other keys name only partitions, and stay right.

@@ -58,7 +58,7 @@ impl LegacyStreams {
     /// Returns how many messages it removed.
     async fn trim_batch(&self, topic: &str, cached: &TopicRetentionSetting) -> Result<usize, Problem> {
         let head = self.read_oldest_entries(topic).await?;
-        let now = time_for_age(&self.host, cached).await?;
+        let now = time_for_age(&self.host, cached, None).await?;
         let surplus = head.entries_to_trim(cached, now);
         let (Some(first), Some(last)) = (surplus.first(), surplus.last()) else {
             if now.is_some_and(|now| head.needs_checkpoint(now)) {

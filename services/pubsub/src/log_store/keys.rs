@@ -7,6 +7,7 @@
 //! | `groups/<partition>/<name length>:<group>/<number>` | a pending message: the cluster time of its delivery, and its member |
 //! | `retention/<partition>/bytes` | two positions, and the size of the messages between them |
 //! | `retention/<partition>/checkpoint` | a number, and a cluster time at which it existed |
+//! | `retention/{<topic>}/<topic id>/pauses/<start>` | the end of a time between a backup and the restore of this topic; level 5 |
 //!
 //! `<partition>` is `{<topic>}/<topic id>/<index>`, so a new topic inherits nothing from a deleted one of its name. The prefixes sort
 //! after the hexadecimal digits with which the Redis keys of the same space begin.
@@ -53,7 +54,11 @@ pub(super) fn checkpoint_key(partition: &Partition) -> String {
 }
 
 fn partition_key(prefix: &str, Partition { topic, index }: &Partition, name: &str) -> String {
-    format!("{prefix}{{{}}}/{}/{index}/{name}", topic.name, topic.id)
+    format!("{}{index}/{name}", topic_prefix(prefix, &topic.name, topic.id))
+}
+
+pub(super) fn topic_prefix(prefix: &str, name: &str, id: u64) -> String {
+    format!("{prefix}{{{name}}}/{id}/")
 }
 
 /// The name and id of the topic that a key is about.

@@ -14,7 +14,7 @@ pub(crate) const OFFSET_KEYS: &[OffsetKeys] = &[
 ];
 
 /// Lowers positions and cursors, and deletes what describes messages that are gone.
-fn lower(key: &[u8], value: &[u8], ends: &PartitionEnds) -> Option<LoweredOffset> {
+pub(super) fn lower(key: &[u8], value: &[u8], ends: &PartitionEnds) -> Option<LoweredOffset> {
     let (topic, topic_id) = parse_topic(key)?;
     let (prefix, rest) = str::from_utf8(key).ok()?.split_once('{')?;
     let (index, name) = rest.split_once("}/")?.1.split_once('/')?.1.split_once('/')?;

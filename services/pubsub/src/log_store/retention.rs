@@ -5,7 +5,7 @@
 //!
 //! Messages in a lost chunk have no known age or size. They count as empty, and go together with the next message.
 
-use super::keys::{PREFIXES, byte_count_key, checkpoint_key, parse_topic};
+use super::keys::{PREFIXES, RETENTION, byte_count_key, checkpoint_key, parse_topic, topic_prefix};
 use super::{LogStore, is_own, log_problem, message_bounds};
 use crate::catalog::topic_key;
 use crate::message::{TopicLogBounds, TopicLogEntry};
@@ -110,7 +110,8 @@ impl LogStore {
         setting: &TopicRetentionSetting,
         kept: &mut RetainedByteCount,
     ) -> Result<(), Problem> {
-        let now = time_for_age(&self.host, setting).await?;
+        let own_prefix = topic_prefix(RETENTION, &partition.topic.name, partition.topic.id);
+        let now = time_for_age(&self.host, setting, Some(&own_prefix)).await?;
         let mut head = OldestEntriesSnapshot::default();
         if now.is_some() {
             let stored = self.client.get(checkpoint_key(partition)).await?;

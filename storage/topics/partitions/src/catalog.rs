@@ -152,13 +152,16 @@ pub(crate) async fn create_partitions(
     Ok(partitions.into_iter().fold(store.client.transaction(), create))
 }
 
+pub(crate) fn new_topic_id(store: &LogStore) -> u64 {
+    (store.random() >> 11).max(1)
+}
+
 /// Creates a topic as `wanted`, with a new id.
 pub(crate) async fn create_topic(store: &LogStore, wanted: Topic) -> Result<Arc<Topic>, Error> {
     check_name_length(&wanted.name)?;
     check_partition_count(wanted.partitions)?;
     let has_group_index = store.has_group_charges()?;
-    let (id, defaults_to_timestamp_retention) =
-        ((store.random() >> 11).max(1), store.has_backdated_entries()?);
+    let (id, defaults_to_timestamp_retention) = (new_topic_id(store), store.has_backdated_entries()?);
     let topic = Arc::new(Topic { id, has_group_index, defaults_to_timestamp_retention, ..wanted });
     let name = &topic.name;
     let key = keys::topic(name);
@@ -193,21 +196,12 @@ pub(crate) async fn change_topic(
 }
 
 pub(crate) async fn delete_topic(store: &LogStore, name: &str, id: Option<u64>) -> Result<(), Error> {
-    let key = keys::topic(name);
     for _ in 0..ATTEMPTS_MAX {
         let (topic, unchanged) = read_topic(store, name).await?;
         if id.is_some_and(|id| id != topic.id) {
             return Err(Error::UnknownTopic(name.to_owned()));
         }
-        let now_ms = store.client.time().await?.latest_ms();
-        let delete = |transaction: Transaction, partition: Partition| {
-            transaction.delete(keys::head(&partition)).delete(keys::tail(&partition))
-        };
-        let transaction = topic.all_partitions().fold(store.client.transaction(), delete);
-        let transaction = transaction.when(&key, unchanged).delete(&key);
-        let transaction = transaction.put(keys::purge(topic.id), proto::encode(&topic.id));
-        if transaction.put_for(keys::deleted(name), proto::encode(&now_ms), PRODUCER_TTL).commit().await?.held
-        {
+        if deletion(store, &topic, unchanged).await?.commit().await?.held {
             store.topic_cache.remove(&name.to_owned());
             return Ok(());
         }
@@ -215,6 +209,23 @@ pub(crate) async fn delete_topic(store: &LogStore, name: &str, id: Option<u64>) 
     Err(contended(name))
 }
 
-fn contended(name: &str) -> Error {
+/// A transaction that deletes `topic` if its record is `unchanged`.
+pub(crate) async fn deletion(
+    store: &LogStore,
+    topic: &Arc<Topic>,
+    unchanged: WritePrecondition,
+) -> Result<Transaction, Error> {
+    let key = keys::topic(&topic.name);
+    let now_ms = store.client.time().await?.latest_ms();
+    let delete = |transaction: Transaction, partition: Partition| {
+        transaction.delete(keys::head(&partition)).delete(keys::tail(&partition))
+    };
+    let transaction = topic.all_partitions().fold(store.client.transaction(), delete);
+    let transaction = transaction.when(&key, unchanged).delete(&key);
+    let transaction = transaction.put(keys::purge(topic.id), proto::encode(&topic.id));
+    Ok(transaction.put_for(keys::deleted(&topic.name), proto::encode(&now_ms), PRODUCER_TTL))
+}
+
+pub(crate) fn contended(name: &str) -> Error {
     Error::unavailable(format!("others keep changing the topic {name}"))
 }

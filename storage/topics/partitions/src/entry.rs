@@ -156,6 +156,29 @@ impl Entry {
         proto::decode(value).map_err(|error| Error::unreadable(key, error))
     }
 
+    /// The batches of `runs`, with their offsets. `stored` has the entry's bytes from the position `start` on.
+    pub(crate) fn split_runs(
+        &self,
+        runs: &[IndexedBatchRange],
+        stored: &Bytes,
+        start: usize,
+    ) -> Result<Vec<RecordBatch>, Error> {
+        let mut batches = Vec::new();
+        for run in runs {
+            let at = run.position as usize - start;
+            let end = at + run.length as usize;
+            if end > stored.len() {
+                return Err(Error::unreadable(b"entry", "its index points beyond its batches"));
+            }
+            let bytes = stored.slice(at..end);
+            let bytes = if self.header.has_offsets { bytes } else { assign_offsets(bytes, run.base_offset)? };
+            for batch in RecordBatch::split(bytes) {
+                batches.push(batch?);
+            }
+        }
+        Ok(batches)
+    }
+
     /// The size of its batches.
     pub(crate) fn bytes(&self) -> u64 {
         self.header.runs.iter().map(|run| u64::from(run.length)).sum()
@@ -178,7 +201,7 @@ impl Entry {
 }
 
 /// Copies the batches of a producer's blob, and gives them consecutive offsets.
-pub(crate) fn assign_offsets(batches: Bytes, mut offset: u64) -> Result<Bytes, Error> {
+fn assign_offsets(batches: Bytes, mut offset: u64) -> Result<Bytes, Error> {
     let mut assigned = BytesMut::with_capacity(batches.len());
     for batch in RecordBatch::split(batches) {
         let batch = batch?;

@@ -14,7 +14,7 @@ use crate::keys::{GROUP_CHARGES, SPACE};
 use crate::store::LogStore;
 use crate::topic::{PARTITIONS_MAX, Topic};
 use client::log::{CommittedOffset, OFFSETS_PREFIX, OffsetKey, SPACE as OFFSETS_SPACE, offset_key};
-use client::{Client, Range, Record, WritePrecondition};
+use client::{Bytes, Client, Range, Record, Transaction, WritePrecondition};
 use common::btree::CollectBTree;
 use serde::{Deserialize, Serialize};
 use service_host::Caller;
@@ -109,6 +109,10 @@ impl TopicGroup {
     }
 }
 
+pub(crate) fn charge_key(topic_id: u64, topic: &str, group: &str) -> String {
+    TopicGroup { topic_id, topic: topic.to_owned(), group: group.to_owned() }.charge_key()
+}
+
 fn charges_prefix(topic_id: u64) -> String {
     format!("{GROUP_CHARGES}{topic_id:016x}/")
 }
@@ -185,6 +189,18 @@ impl GroupIndex {
     /// Deletes all offsets of `group` in `topic`, atomically. Returns whether it had any.
     pub async fn delete(&self, topic: &Topic, group: &str) -> Result<bool, Error> {
         self.remove(&TopicGroup::new(topic, group), topic.partitions).await
+    }
+
+    /// Gives `group` a charge like the stored `original` in a restored topic, unless it has one or `fence` fails.
+    pub(crate) async fn restore_charge(
+        &self,
+        topic: &Topic,
+        group: &str,
+        original: Option<Bytes>,
+        fence: Transaction,
+    ) -> Result<(), Error> {
+        let id = TopicGroup::new(topic, group);
+        self.quota.restore(&id.charge_key(), original, id.memory_bytes(topic.partitions, 0), fence).await
     }
 
     /// Deletes the offsets of a deleted topic. Those in a later topic of the same name stay.

@@ -175,6 +175,31 @@ impl GroupQuota {
         self.replace(old, new.as_ref(), transaction).await.map(drop)
     }
 
+    /// Creates the charge at `key` as a copy of `original`, or else for `bytes`. Nobody pays for one that exceeds its token's quota.
+    pub(crate) async fn restore(
+        &self,
+        key: &str,
+        original: Option<Bytes>,
+        bytes: u64,
+        transaction: Transaction,
+    ) -> Result<(), Error> {
+        let old = self.read(key).await?;
+        if old.stored.is_some() {
+            return Ok(());
+        }
+        let charged_ms = self.store.client.time().await?.latest_ms();
+        let new = match original {
+            Some(value) => ChargeRecord { charged_ms, ..ChargeRecord::decode(key.as_bytes(), &value)? },
+            None => ChargeRecord { payer: None, bytes, charged_ms, owners: None },
+        };
+        match self.replace(&old, Some(&new), transaction.clone()).await {
+            Err(Error::GroupQuotaExceeded(_)) => {
+                self.replace(&old, Some(&ChargeRecord { payer: None, ..new }), transaction).await.map(drop)
+            }
+            replaced => replaced.map(drop),
+        }
+    }
+
     async fn replace(
         &self,
         old: &GroupCharge,

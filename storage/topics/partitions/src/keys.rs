@@ -14,6 +14,7 @@
 //! | `…/producer@<token hash>/<id>`, and likewise `once` and `sender` | those of an [add-only token](crate::dedup_scope); level 5 |
 //! | `data/<topic id>/{tag}/conflict` | the last append that lost against another node's; expires |
 //! | `purge/{topics}/<topic id>` | a deleted topic whose data is not gone yet |
+//! | `staged/{topics}/<name>` | a topic that a restore [is building](crate::staging), as JSON; level 5 |
 //! | `deleted/{topics}/<name>` | when a topic of this name was last deleted; expires |
 //! | `created/{topics}` | the id of the topic that was created last; expires; level 4 |
 //! | `producer-id/<id>` | a recently issued producer id; expires |
@@ -31,6 +32,7 @@ pub const SPACE: &str = "flotilla-log";
 /// The prefix of the topics' keys; a topic's name follows it.
 pub const TOPICS: &str = "topic/{topics}/";
 pub(crate) const PURGES: &str = "purge/{topics}/";
+pub(crate) const STAGED: &str = "staged/{topics}/";
 pub(crate) const LAST_CREATED: &str = "created/{topics}";
 pub(crate) const HEADS: &str = "head/";
 pub(crate) const TAILS: &str = "tail/";
@@ -47,6 +49,10 @@ pub(crate) fn topic(name: &str) -> String {
 
 pub(crate) fn purge(topic_id: u64) -> String {
     format!("{PURGES}{topic_id:016x}")
+}
+
+pub(crate) fn staged(name: &str) -> String {
+    format!("{STAGED}{name}")
 }
 
 pub(crate) fn deleted(name: &str) -> String {
@@ -75,7 +81,7 @@ pub(crate) fn topic_data(topic_id: u64) -> String {
     format!("{DATA}{topic_id:016x}/")
 }
 
-fn data(partition: &Partition) -> String {
+pub(crate) fn data(partition: &Partition) -> String {
     topic_data(partition.topic.id) + &partition.routing_key()
 }
 
@@ -95,6 +101,12 @@ pub(crate) fn parse_data(key: &[u8]) -> (&[u8], bool) {
 
 pub(crate) fn is_entry(key: &[u8]) -> bool {
     key.starts_with(DATA.as_bytes()) && parse_data(key).1
+}
+
+/// Whether a key under [`topic_data`] is that of an idempotency key or of a sender.
+pub(crate) fn is_append_receipt(key: &[u8]) -> bool {
+    let rest = &key[parse_data(key).0.len()..];
+    rest.starts_with(b"/once") || rest.starts_with(b"/sender")
 }
 
 /// The partition of an entry's key. Of its topic, only the name and the id are known.

@@ -4,11 +4,13 @@ use crate::entry::Entry;
 use crate::error::Error;
 use crate::group_index::GroupIndex;
 use crate::keys;
+use crate::staging::release_abandoned_topics;
 use crate::store::{BATCH_KEYS, LogStore, decode};
 use client::{Range, Record, WritePrecondition};
 use service_recipes::scan_prefix;
 
 pub(crate) async fn purge_deleted_topics(store: &LogStore, groups: &GroupIndex) -> Result<(), Error> {
+    release_abandoned_topics(store).await?;
     for purge in scan_prefix(&store.reader, keys::PURGES).await? {
         let topic_id = decode(&purge.key, &purge.value)?;
         let prefix = keys::topic_data(topic_id);

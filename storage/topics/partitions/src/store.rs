@@ -1,7 +1,7 @@
 //! Access to the log's keys and chunks, which all other parts share.
 
 use crate::batch_cache::BatchCache;
-use crate::entry::{Entry, IndexedBatchRange, assign_offsets};
+use crate::entry::{Entry, IndexedBatchRange};
 use crate::error::Error;
 use crate::id_listing::TopicIdListing;
 use crate::keys::{self, SPACE};
@@ -337,20 +337,7 @@ impl LogStore {
                 concatenate(self.chunks()?.read(blob, start as u64..end as u64).try_collect().await?)
             }
         };
-        if stored.len() != end - start {
-            return Err(Error::unreadable(b"entry", "its index points beyond its batches"));
-        }
-        let mut batches = Vec::new();
-        for run in runs {
-            let at = run.position as usize - start;
-            let bytes = stored.slice(at..at + run.length as usize);
-            let bytes =
-                if entry.header.has_offsets { bytes } else { assign_offsets(bytes, run.base_offset)? };
-            for batch in RecordBatch::split(bytes) {
-                batches.push(batch?);
-            }
-        }
-        Ok(batches)
+        entry.split_runs(runs, &stored, start)
     }
 
     /// As [`read_runs`](Self::read_runs), but `None` if no node has an intact copy of them. That may change when a disk returns.

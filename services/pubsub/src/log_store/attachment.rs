@@ -1,0 +1,245 @@
+//! A topic's setting and subscriptions, when it alone is listed in a backup or restored. A pattern counts as a topic without a log.
+
+use super::OWNER;
+use super::keys::{GROUPS, POSITIONS, PREFIXES, RETENTION, decode_pending, encode_pending, topic_prefix};
+use super::offsets::lower;
+use crate::retention::{PAUSES, parse_pause, pause_record};
+use crate::setting::{TopicRetentionSetting, find_applicable_setting};
+use crate::setting_cache::{ACK_SUFFIX, SETTINGS, setting_writes, topic_id_key};
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use proto::Error;
+use service_host::dataset::{DataFuture, DataView};
+use service_host::topic_attachment::{
+    KeyStep, TopicAttachment, TopicRestore, TopicWritePlan, TopicWriteSubject, ViewedTopic,
+};
+use service_recipes::{from_json, to_json};
+use std::collections::BTreeMap;
+
+const SPACE: &str = "pubsub";
+
+/// The keys of a subscriber or a group in one partition, by their parts before and after the topic.
+type SubscriptionKeys = BTreeMap<(&'static str, String), Bytes>;
+
+pub(crate) struct PubSubAttachment;
+
+impl TopicAttachment for PubSubAttachment {
+    fn owns_space(&self, space: &str) -> bool {
+        space == SPACE
+    }
+
+    fn needs_key(&self, space: &str, key: &[u8]) -> bool {
+        let is_under = |prefix: &str| key.starts_with(prefix.as_bytes());
+        space == SPACE
+            && (PREFIXES.into_iter().chain([SETTINGS, PAUSES]).any(is_under) || is_under(&topic_id_key("")))
+    }
+
+    fn list_names<'a>(&'a self, view: &'a dyn DataView) -> DataFuture<'a, Vec<String>> {
+        Box::pin(async move { Ok(read_settings(view).await?.into_keys().collect()) })
+    }
+
+    fn describe<'a>(&'a self, topic: ViewedTopic<'a>) -> DataFuture<'a, Vec<(String, String)>> {
+        Box::pin(async move {
+            let setting =
+                read_setting(topic).await?.map(|setting| ("pubsub/setting".to_owned(), to_json(&setting)));
+            let subscriptions = read_subscriptions(topic).await?.into_iter();
+            Ok(subscriptions.map(|(name, keys)| (name, describe_keys(&keys))).chain(setting).collect())
+        })
+    }
+
+    fn plan_restore<'a>(
+        &'a self,
+        restore: &'a TopicRestore<'a>,
+        plan: &'a mut TopicWritePlan,
+    ) -> DataFuture<'a, ()> {
+        Box::pin(async move {
+            let has_setting = plan_setting(restore, plan).await?;
+            let Some(id) = restore.destination.id else { return Ok(()) };
+            if has_setting && restore.replaces_records() {
+                plan_pauses(restore, id, plan).await?;
+            }
+            plan_subscriptions(restore, id, plan).await
+        })
+    }
+}
+
+/// The keys under `prefix`, without it.
+async fn read_under(view: &dyn DataView, prefix: &str) -> Result<Vec<(String, Bytes)>, Error> {
+    let records = view.scan(SPACE, prefix.as_bytes());
+    records
+        .map_ok(|it| (String::from_utf8_lossy(&it.key[prefix.len()..]).into_owned(), it.value))
+        .try_collect()
+        .await
+}
+
+async fn read_settings(view: &dyn DataView) -> Result<BTreeMap<String, TopicRetentionSetting>, Error> {
+    let mut settings = BTreeMap::<String, TopicRetentionSetting>::new();
+    for (name, value) in read_under(view, SETTINGS).await? {
+        let Some(setting) = from_json::<TopicRetentionSetting>(&value) else { continue };
+        if let Some(name) = name.strip_suffix(ACK_SUFFIX) {
+            settings.entry(name.to_owned()).and_modify(|own| own.ack_timeout_ms = setting.ack_timeout_ms);
+        } else {
+            settings.insert(name, setting);
+        }
+    }
+    Ok(settings)
+}
+
+/// The setting in effect. A topic that pub/sub has not created follows no pattern, and no setting that is left from before it.
+async fn read_setting(topic: ViewedTopic<'_>) -> Result<Option<TopicRetentionSetting>, Error> {
+    let mut settings = read_settings(topic.view).await?;
+    if topic.owner == Some(OWNER) {
+        return Ok(find_applicable_setting(&settings, topic.name).map(|(_, setting)| setting.clone()));
+    }
+    let bound = topic.view.get(SPACE, topic_id_key(topic.name).as_bytes()).await?;
+    let applies = topic.id.is_none_or(|id| bound.is_some_and(|bound| bound.value == id.to_string()));
+    Ok(settings.remove(topic.name).filter(|_| applies))
+}
+
+/// Returns whether the backup has a setting. One from a pattern that has changed since becomes the topic's own.
+async fn plan_setting(restore: &TopicRestore<'_>, plan: &mut TopicWritePlan) -> Result<bool, Error> {
+    let (wanted, destination) = (read_setting(restore.source).await?, restore.destination);
+    let setting = match &wanted {
+        None if !restore.replaces => {
+            read_setting(ViewedTopic { id: restore.previous_id, ..destination }).await?
+        }
+        wanted => wanted.clone(),
+    };
+    if setting != read_setting(destination).await? {
+        let writes = setting_writes(destination.name, setting.as_ref(), setting.as_ref().and(destination.id));
+        let steps = writes.map(|(key, value)| KeyStep::write(SPACE, key, value.map(Bytes::from)));
+        plan.add(TopicWriteSubject::Settings, steps.into());
+    }
+    Ok(wanted.is_some())
+}
+
+/// Messages carry the time of their publication, so the time since the backup becomes a pause of this topic alone.
+async fn plan_pauses(restore: &TopicRestore<'_>, id: u64, plan: &mut TopicWritePlan) -> Result<(), Error> {
+    let (source, mut pauses) = (restore.source, vec![restore.gap.cluster_ms.clone()]);
+    for scope in
+        source.id.map(|id| topic_prefix(RETENTION, source.name, id)).into_iter().chain([String::new()])
+    {
+        for (start, end) in read_under(source.view, &(scope + PAUSES)).await? {
+            pauses.extend(parse_pause(format!("{PAUSES}{start}").as_bytes(), &end));
+        }
+    }
+    for (key, value) in pauses.iter().filter(|pause| !pause.is_empty()).map(pause_record) {
+        plan_write(plan, topic_prefix(RETENTION, restore.destination.name, id) + &key, Some(value.into()));
+    }
+    Ok(())
+}
+
+fn plan_write(plan: &mut TopicWritePlan, key: String, value: Option<Bytes>) {
+    plan.steps.insert(TopicWriteSubject::Dormant(key.clone()), vec![KeyStep::write(SPACE, key, value)]);
+}
+
+/// By the name of the item.
+async fn read_subscriptions(topic: ViewedTopic<'_>) -> Result<BTreeMap<String, SubscriptionKeys>, Error> {
+    let mut subscriptions = BTreeMap::<_, SubscriptionKeys>::new();
+    let Some(id) = topic.id else { return Ok(subscriptions) };
+    for prefix in [POSITIONS, GROUPS] {
+        for (rest, value) in read_under(topic.view, &topic_prefix(prefix, topic.name, id)).await? {
+            if let Some(name) = item_name(prefix, &rest) {
+                subscriptions.entry(name).or_default().insert((prefix, rest), value);
+            }
+        }
+    }
+    Ok(subscriptions)
+}
+
+fn item_name(prefix: &str, rest: &str) -> Option<String> {
+    let (index, name) = rest.split_once('/')?;
+    Some(match prefix {
+        POSITIONS => format!("pubsub/subscriber/{name}/{index}"),
+        _ => format!("pubsub/group/{}/{index}", name.split_once(':')?.1.rsplit_once('/')?.0),
+    })
+}
+
+fn describe_keys(keys: &SubscriptionKeys) -> String {
+    let described =
+        keys.iter().map(|((_, rest), value)| match decode_pending(value).and(rest.rsplit_once('/')) {
+            Some((_, number)) => format!("{} is pending", number.trim_start_matches('0')),
+            None => format!("after {}", String::from_utf8_lossy(value)),
+        });
+    Vec::from_iter(described).join(", ")
+}
+
+async fn plan_subscriptions(
+    restore: &TopicRestore<'_>,
+    id: u64,
+    plan: &mut TopicWritePlan,
+) -> Result<(), Error> {
+    let key =
+        |(prefix, rest): &(&str, String)| topic_prefix(prefix, restore.destination.name, id) + rest.as_str();
+    let (mut wanted, ends) = (read_subscriptions(restore.source).await?, restore.ends_for(id));
+    for (name, keys) in
+        read_subscriptions(ViewedTopic { id: restore.previous_id, ..restore.destination }).await?
+    {
+        let is_kept = !restore.replaces && !wanted.contains_key(&name);
+        if restore.replaces_records() {
+            for (parts, value) in keys.iter().filter(|_| is_kept) {
+                let lowered = lower(key(parts).as_bytes(), value, &ends);
+                plan.warnings.extend(lowered.iter().flat_map(|it| it.notes.clone()));
+                if let Some(value) = lowered.map_or(Some(value.clone()), |it| it.value.map(Bytes::from)) {
+                    plan_write(plan, key(parts), Some(value));
+                }
+            }
+        } else if is_kept || wanted.get(&name).map(describe_keys) == Some(describe_keys(&keys)) {
+            wanted.remove(&name);
+        } else {
+            keys.keys().for_each(|parts| plan_write(plan, key(parts), None));
+        }
+    }
+    for (parts, value) in wanted.into_values().flatten() {
+        // No member holds a pending message any more, so it is due at once.
+        let value = if decode_pending(&value).is_some() { encode_pending("", 0).into() } else { value };
+        plan_write(plan, key(&parts), Some(value));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dataset_testing::MemoryView;
+    use service_host::RestoreGap;
+
+    /// A renamed topic keeps its pattern's setting, its subscriptions and its age. A later subscriber stays, within the new end.
+    #[tokio::test]
+    async fn subscriptions_follow_their_topic() {
+        let (mut backup, mut cluster, gap) =
+            (MemoryView::default(), MemoryView::default(), RestoreGap::new(10..30, 0..0));
+        backup.insert(SPACE, "settings/a.*", r#"{"age_ms_max":9}"#);
+        backup.insert(SPACE, "groups/{a.x}/1/0/1:g/cursor", "4");
+        backup.insert(SPACE, "groups/{a.x}/1/0/1:g/00000000000000000003", "8 ann");
+        cluster.insert(SPACE, "positions/{b}/2/0/bob", "70");
+        let source = ViewedTopic { view: &backup, name: "a.x", id: Some(1), owner: Some(OWNER) };
+        let destination = ViewedTopic { view: &cluster, name: "b", id: Some(3), ..source };
+        let restore = TopicRestore {
+            source,
+            destination,
+            previous_id: Some(2),
+            end_offsets: vec![5],
+            replaces: false,
+            gap: &gap,
+        };
+        let (mut plan, mut restored) = (TopicWritePlan::default(), MemoryView::default());
+        PubSubAttachment.plan_restore(&restore, &mut plan).await.unwrap();
+        for step in plan.steps.into_values().flatten() {
+            if let Some(value) = step.value {
+                restored.insert(SPACE, step.key, value);
+            }
+        }
+        let mut expected = PubSubAttachment.describe(source).await.unwrap();
+        assert_eq!(expected[0].1, "3 is pending, after 4");
+        expected.insert(1, ("pubsub/subscriber/bob/0".into(), "after 5".into()));
+        assert_eq!(
+            PubSubAttachment.describe(ViewedTopic { view: &restored, ..destination }).await.unwrap(),
+            expected
+        );
+        assert_eq!(
+            read_under(&restored, "retention/{b}/3/pauses/").await.unwrap(),
+            [("10".to_owned(), Bytes::from("30"))]
+        );
+    }
+}
