@@ -16,4 +16,6 @@ pub(crate) mod folder;
 pub(crate) mod lookup;
 pub(crate) mod retention_rule;
 mod rewrite;
+#[cfg(test)]
+mod tests;
 pub(crate) mod time;
