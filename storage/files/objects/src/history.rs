@@ -128,6 +128,8 @@ impl Objects {
             && self.chunks.is_restoring()
             && let Some(latest) = Box::pin(self.load_newest_version(path, None)).await?
             && latest.record.object().is_some()
+            // Both may have been written since `current` was read, which is an ordinary conflict.
+            && self.client.get(keys::object(path)).await?.is_none()
         {
             let why = "the file is being restored from a backup; retry when the restore has ended";
             return Err(proto::Error::new(Code::Contended, why).into());

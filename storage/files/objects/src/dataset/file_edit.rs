@@ -47,9 +47,11 @@ impl<'a> FileEdit<'a> {
         self.current.as_ref().filter(|object| object.info.position.is_none())
     }
 
-    /// Whether the version `sequence` is the latest without any write.
-    pub(super) fn is_unchanged_at(&self, sequence: u64) -> bool {
-        self.write.values.is_empty() && self.unversioned().is_none() && self.head.latest == sequence
+    /// Whether the version `sequence` is the latest and `object` is current without any write.
+    pub(super) fn is_unchanged(&self, sequence: u64, object: Option<&ObjectRecord>) -> bool {
+        self.write.values.is_empty()
+            && self.head.latest == sequence
+            && self.current.as_ref().map(proto::encode) == object.map(ObjectRecord::encode_as_current)
     }
 
     pub(super) async fn load_version(&self, sequence: u64) -> Result<Option<Stored<VersionRecord>>, Error> {

@@ -161,7 +161,7 @@ impl FileRestoreJob<'_> {
         if let Some(object) = &wanted.unversioned {
             restored.unversioned = Some(self.copy_object(object).await?);
         }
-        if wanted.unversioned.is_none() && edit.is_unchanged_at(wanted.sequence()?) {
+        if edit.is_unchanged(wanted.sequence()?, restored.current()) {
             return Ok(true);
         }
         edit.head.latest = wanted.sequence()?;
@@ -218,7 +218,7 @@ impl FileRestoreJob<'_> {
         let mut backoff = Backoff::without_jitter();
         loop {
             let mut edit = FileEdit::begin(self.files.client, &self.destination).await?;
-            let mut older = Vec::new();
+            let mut older = Vec::<&VersionRecord>::new();
             for version in versions {
                 // The others are the one of step 2, and those that a client's removal of that one has passed over.
                 older.extend((version.position()?.sequence < edit.head.latest).then_some(version));

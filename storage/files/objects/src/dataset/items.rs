@@ -168,6 +168,8 @@ async fn next_file(
         count += 1;
     }
     let state = if current.is_some() { "file" } else { "deleted file" };
+    // An abandoned restore of a whole backup may have left a history without the copy of its latest version.
+    digest.update(state);
     let summary = if count > 1 { format!("{state} with {count} versions") } else { state.to_owned() };
     Ok(Some(Item { name: name.into_bytes(), summary, digest: digest.finalize().into(), ..item }))
 }
