@@ -47,9 +47,9 @@ pub async fn check_backup(folder: &BackupPath, observer: &dyn Observer) -> Resul
     // A manifest of level 4 does not name them.
     let manifest = BackupManifest { missing_trees: inventory.incomplete_trees.clone(), ..manifest.clone() };
     let expected_keys = manifest.keys;
-    if keys != expected_keys {
+    if keys != expected_keys && !manifest.has_estimated_totals {
         return Err(Error::Failed(format!("{} holds {keys} keys, not {expected_keys}", folder.display())));
     }
     let (_, damage) = StoredFiles::from_chain(&chain, inventory).await?;
-    Ok(BackupCheckReport { manifest: BackupManifest { damage, ..manifest }, chain_length: chain.len() })
+    Ok(BackupCheckReport { manifest: BackupManifest { damage, keys, ..manifest }, chain_length: chain.len() })
 }

@@ -28,6 +28,16 @@ pub trait Progress {
     fn set_remaining(&self, amount: u64);
 }
 
+/// Runs `work`, which counts nothing, and shows `progress` at each of its steps that it does not hang.
+pub(crate) async fn report_liveness<T>(progress: &dyn Progress, work: impl Future<Output = T>) -> T {
+    let mut work = std::pin::pin!(work);
+    std::future::poll_fn(|context| {
+        progress.advance(0);
+        work.as_mut().poll(context)
+    })
+    .await
+}
+
 /// A part of an operation that may take long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {

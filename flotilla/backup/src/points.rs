@@ -14,6 +14,7 @@ mod compaction_plan;
 pub(crate) mod compactor;
 pub(crate) mod folder;
 pub(crate) mod lookup;
+pub(crate) mod recorder;
 pub(crate) mod retention_rule;
 mod rewrite;
 #[cfg(test)]

@@ -272,7 +272,11 @@ async fn load_in_bulk(
         automations::resume_automations(&contents, (&client, &pauses), &run)
     })
     .await?;
-    let keys = if selection.is_some() || options.without_files { selected_keys } else { manifest.keys };
+    let keys = if selection.is_some() || options.without_files || manifest.has_estimated_totals {
+        selected_keys
+    } else {
+        manifest.keys
+    };
     restore.token_client = has_tokens.then_some(client);
     let data = RestoredData::Loaded { keys, has_files: wants_files };
     Ok(RestoreReport { folder: chain[0].folder.clone(), manifest: manifest.clone(), data })

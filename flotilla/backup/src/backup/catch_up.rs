@@ -146,6 +146,8 @@ impl<'a> CatchUpChunkFetcher<'a> {
     ) -> Result<(), BackupCopyError> {
         let left = |copies: &[C]| copies.iter().map(C::remaining_bytes).sum::<u64>();
         self.start_with_total(left(copies));
+        // A copy that had caught up learns only with its next chunk how much was written since.
+        let mut has_unknown_backlog = copies.iter().any(|copy| copy.remaining_bytes() == 0);
         loop {
             // Nearly complete copies wait for the others, to avoid a request per change.
             let behind = copies.iter().filter(|copy| is_far_behind(*copy)).count();
@@ -160,6 +162,8 @@ impl<'a> CatchUpChunkFetcher<'a> {
                 self.adjust_rate(left(copies));
             } else if !copies.iter().any(is_far_behind) {
                 return Ok(());
+            } else if std::mem::take(&mut has_unknown_backlog) {
+                self.start_with_total(left(copies));
             }
         }
     }
@@ -226,6 +230,15 @@ mod tests {
         }
         copy(Some(32 * MIB), groups(24)).await.expect("it is fast enough");
         copy(Some(16 * MIB), groups(24)).await.expect_err("nobody lets it go faster");
+    }
+
+    /// A copy that stayed open may fetch a backlog of any size.
+    #[tokio::test(start_paused = true)]
+    async fn an_open_copy_fetches_its_backlog() {
+        let mut groups = [Replica::new(0, 40 * MIB)];
+        tokio::time::sleep(Duration::from_secs(50)).await;
+        let mut pace = BackupPacer::unlimited();
+        CatchUpChunkFetcher::new(&mut pace, &Silent).copy_until_nearly_done(&mut groups).await.unwrap();
     }
 
     /// Copies stay alive while a large group takes minutes, and when the rate limit delays them beyond the replica's

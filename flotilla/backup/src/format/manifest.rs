@@ -92,6 +92,9 @@ pub struct BackupManifest {
     pub keys: u64,
     /// The size of all keys and values.
     pub bytes: u64,
+    /// Whether `keys` and `bytes` are the groups' own counts, as in most restore points. They are then only for display.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_estimated_totals: bool,
     /// The spaces, with their limits and permissions.
     pub(crate) spaces: Vec<SpaceJson>,
     #[serde(default, skip_serializing_if = "RateLimitsJson::is_empty")]

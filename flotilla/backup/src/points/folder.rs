@@ -87,6 +87,12 @@ impl PointFolder {
         StoredBackup::open_backup(self.catalog.path_of(point.name))?.lock_with_ancestors().map(Some)
     }
 
+    /// Lists the folder, and returns whether a point can still build on the one with this `id`.
+    pub(crate) fn has_intact_point(&mut self, id: &str) -> Result<bool, Error> {
+        self.catalog.refresh()?;
+        Ok(self.catalog.points.iter().any(|point| point.summary.id == id && point.is_intact()))
+    }
+
     /// Fails if the latest point has writes that `snapshot` lacks, and pins it. It looks only at the points that were listed last,
     /// which must have been before the snapshot began.
     pub(crate) fn check_not_rolled_back(&self, snapshot: &BackupManifest) -> Result<(), Error> {

@@ -101,6 +101,13 @@ impl BackupPath {
         }
     }
 
+    /// Lets requests to its bucket try again, unless they were [aborted](Self::abort_requests).
+    pub(crate) fn resume_after_outage(&self) {
+        if let Some(bucket) = &self.bucket {
+            bucket.resume_after_outage();
+        }
+    }
+
     /// The same path with a new client of its bucket, which no earlier outage or abort affects.
     pub(crate) fn reconnected(&self) -> Self {
         Self { bucket: self.bucket.as_ref().map(|bucket| Arc::new(bucket.reconnected())), ..self.clone() }

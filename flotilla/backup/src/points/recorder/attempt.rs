@@ -15,7 +15,7 @@ use crate::cluster::connector::Context;
 use crate::cluster::space_list::SpaceListFetcher;
 use crate::error::Error;
 use crate::format::manifest::{BackupManifest, StoredBackup};
-use crate::observer::Stage;
+use crate::observer::{Stage, report_liveness};
 use crate::points::folder::{NewPoint, PointFolder};
 use crate::retention::create_folders_durably;
 use futures_util::future::join_all;
@@ -120,7 +120,8 @@ impl<'a> PointRecorder<'a> {
                 .warn("the last restore point is gone or damaged, so all groups are copied again");
             self.start_afresh().await;
         }
-        Ok(self.folder.latest_chain().await?.unwrap_or_default())
+        let progress = self.context.observer.begin_stage(Stage::VerifyFiles);
+        Ok(report_liveness(&*progress, self.folder.latest_chain()).await?.unwrap_or_default())
     }
 
     async fn copy_and_write(

@@ -19,7 +19,7 @@ use crate::format::inventory::BackupInventory;
 use crate::format::manifest::{BackupManifest, StoredBackup, merge_chain};
 use crate::format::parts::PartChecksum;
 use crate::format::stored_files::StoredFiles;
-use crate::observer::{Observer, Stage};
+use crate::observer::{Observer, Stage, report_liveness};
 use crate::store::path::BackupPath;
 use key_files::backup_entry::EntrySortKey;
 use proto::{GroupKnownSpaces, ShardId, SpaceId, SpaceLookupStatus};
@@ -131,7 +131,7 @@ impl PointWriter {
         }
         self.inventory.spaces.clone_from(&spaces.live);
         let changes = ClusterSnapshotEntryIter::new(copied, EntryFilter::ForInventory)?;
-        self.inventory.apply_changes(&listed, changes, observer).await?;
+        report_liveness(&*progress, self.inventory.apply_changes(&listed, changes, observer)).await?;
         let is_resync = whole.contains(&true)
             || self.last.as_ref().is_some_and(|last| !last.spaces.live.is_subset(&spaces.live));
         let earlier = if is_resync { self.open_chain(inherited, folder)? } else { Vec::new() };
@@ -143,7 +143,10 @@ impl PointWriter {
             progress.advance(written);
             pace.charge_and_wait(written).await;
         };
-        Ok((write_difference(now, &earlier, &is_replaced, folder, step).await?, is_resync))
+        Ok((
+            report_liveness(&*progress, write_difference(now, &earlier, &is_replaced, folder, step)).await?,
+            is_resync,
+        ))
     }
 
     /// Adds the chunks that earlier points lacked to the newly `lost` ones. Their owners are searched only if one has changed.
@@ -215,11 +218,11 @@ async fn find_missing_chunks(
 ) -> Result<ChunkSet, Error> {
     let mut missing = files.missing_chunks().await?;
     if let Some(base) = inherited.first().filter(|_| !missing.is_empty()) {
+        let progress = observer.begin_stage(Stage::VerifyFiles);
         let owned =
-            BackupInventory::read(&base.manifest.spaces, merge_chain(inherited)?, observer, |_, _, _| ())
-                .await?;
-        let stored = StoredFiles::new(owned.blobs, inherited);
-        let lost = stored.missing_chunks().await?;
+            BackupInventory::read(&base.manifest.spaces, merge_chain(inherited)?, observer, |_, _, _| ());
+        let stored = StoredFiles::new(report_liveness(&*progress, owned).await?.blobs, inherited);
+        let lost = report_liveness(&*progress, stored.missing_chunks()).await?;
         missing.retain(|chunk| !stored.contains(files.blob(chunk.0)) || lost.contains(chunk));
     }
     Ok(missing)

@@ -28,6 +28,8 @@ pub(crate) struct S3Bucket {
     runtime: Handle,
     /// Why every further operation fails. Retention skips a manifest that it cannot read, so after an outage it must delete nothing.
     abort_reason: watch::Sender<Option<String>>,
+    /// Whether the caller has aborted, and not an outage.
+    is_cancelled: AtomicBool,
     has_cleanup_failed: AtomicBool,
     /// Manifests and checksums, which never change, and which each walk along a chain reads again.
     small_objects: Mutex<BTreeMap<String, Bytes>>,
@@ -48,6 +50,7 @@ impl S3Bucket {
             transport: S3Transport::new(endpoint, observer),
             runtime: Handle::current(),
             abort_reason: watch::Sender::new(None),
+            is_cancelled: AtomicBool::new(false),
             has_cleanup_failed: AtomicBool::new(false),
             small_objects: Mutex::default(),
         }
@@ -65,7 +68,19 @@ impl S3Bucket {
 
     /// Fails the current and all later operations, except for cleaning up.
     pub(crate) fn abort_operations(&self, why: String) {
+        self.is_cancelled.store(true, Ordering::SeqCst);
         self.abort_reason.send_replace(Some(why));
+    }
+
+    /// Forgets an outage, for a caller that begins its work anew.
+    pub(crate) fn resume_after_outage(&self) {
+        if self
+            .abort_reason
+            .send_if_modified(|why| !self.is_cancelled.load(Ordering::SeqCst) && why.take().is_some())
+        {
+            tracing::debug!("trying the bucket again after an outage");
+        }
+        self.has_cleanup_failed.store(false, Ordering::Relaxed);
     }
 
     pub(crate) fn check_not_aborted(&self) -> io::Result<()> {
@@ -87,7 +102,7 @@ impl S3Bucket {
             }
         });
         if let Some(outage) = result.as_ref().err().filter(|error| error.kind() == ErrorKind::TimedOut) {
-            self.abort_operations(outage.to_string());
+            self.abort_reason.send_replace(Some(outage.to_string()));
         }
         result
     }
