@@ -17,6 +17,7 @@ pub(crate) mod lookup;
 pub(crate) mod recorder;
 pub(crate) mod retention_rule;
 mod rewrite;
+pub(crate) mod supervision;
 #[cfg(test)]
 mod tests;
 pub(crate) mod time;

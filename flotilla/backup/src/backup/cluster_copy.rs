@@ -12,7 +12,7 @@ use super::catch_up::CatchUpChunkFetcher;
 use super::group::{GroupCopyDownload, PartialGroupSnapshot, rejection_error, send_without_shards};
 use super::lost_groups::LostGroups;
 use super::pacing::BackupPacer;
-use crate::cluster::space_list::{SpaceListFetcher, check_matches_known_spaces};
+use crate::cluster::space_list::{SpaceListFetcher, check_matches_known_spaces, check_no_restore};
 use crate::error::{BackupCopyError, Error};
 use crate::kinds::find_space_id;
 use crate::observer::{Observer, Progress};
@@ -26,7 +26,6 @@ use kvserver::service::{ReplicaBackupReply, SpaceJson};
 use operations::BackupStep;
 use proto::{Epoch, GroupId, GroupKnownSpaces, NodeId, ShardId, ShardSet, ShardState};
 use raftstore::{SystemClock, WallClockSource};
-use service_host::RESTORE_SPACE;
 use std::borrow::Borrow;
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -313,14 +312,8 @@ impl ClusterCopier<'_> {
     /// Also during a restore, when the data is incomplete and spaces have no rules.
     async fn fetch_spaces(&self) -> Result<Vec<SpaceJson>, BackupCopyError> {
         let listed = self.spaces.fetch(self.client).await?;
-        match listed.iter().any(|space| space.name == RESTORE_SPACE) {
-            false => Ok(listed),
-            true => Err(Error::Failed(format!(
-                "a restore is under way here, or was interrupted: let it finish, or remove the space \
-                 {RESTORE_SPACE}"
-            ))
-            .into()),
-        }
+        check_no_restore(&listed)?;
+        Ok(listed)
     }
 
     /// Pauses writes in all groups and copies the remainder.

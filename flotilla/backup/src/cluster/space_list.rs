@@ -11,6 +11,7 @@ use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use kvserver::service::{SpaceJson, SpacesJson};
 use proto::{GroupKnownSpaces, SpaceId};
+use service_host::RESTORE_SPACE;
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -75,6 +76,16 @@ pub(crate) async fn fetch_latest_spaces(
         nodes.rotate_left(1);
     }
     Err(BackupCopyError::Transient(why))
+}
+
+/// Fails during a restore, when the data is incomplete.
+pub(crate) fn check_no_restore(spaces: &[SpaceJson]) -> Result<(), Error> {
+    if spaces.iter().any(|space| space.name == RESTORE_SPACE) {
+        return Err(Error::Failed(format!(
+            "a restore is under way here, or was interrupted: let it finish, or remove the space {RESTORE_SPACE}"
+        )));
+    }
+    Ok(())
 }
 
 async fn node_addresses(client: &Client, context: &Context) -> Result<Vec<String>, BackupCopyError> {

@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::observer::Observer;
 use client::Client;
 use common::btree::CollectBTree;
-use kvserver::service::BackupStatusJson;
+use kvserver::service::{BackupStatusJson, RestorePointStatusJson};
 use raftstore::mutation::{Mutation, is_on};
 use raftstore::{SystemClock, WallClockSource};
 use service_catalog::{all_data_kinds, all_services};
@@ -54,11 +54,14 @@ pub(super) async fn report_tokens(
     pauses.pause(&names, &names).await
 }
 
-/// Whether the last good backup may be the only copy of data that does not return.
+/// Whether the last good backup or restore point may be the only copy of data that does not return.
 async fn has_later_backup(admin: &AdminClient, source: &ShardSource) -> Result<bool, Error> {
     let now_ms = SystemClock.now_ms();
     let status: BackupStatusJson = admin.fetch(AdminCall::get(BackupStatusJson::PATH)).await?;
-    let last_ms = status.last_good.and(status.age_ms).map(|age_ms| now_ms.saturating_sub(age_ms));
+    let points: Option<RestorePointStatusJson> =
+        admin.fetch_if_served(AdminCall::get(RestorePointStatusJson::PATH)).await?;
+    let ages_ms = [status.last_good.and(status.age_ms), points.and_then(|it| it.last_point.and(it.age_ms))];
+    let last_ms = ages_ms.into_iter().flatten().min().map(|age_ms| now_ms.saturating_sub(age_ms));
     // A partial backup may come from a stale replica, whatever its date.
     let whole = source.backup().filter(|backup| !backup.manifest.is_partial());
     Ok(last_ms > whole.map(|backup| backup.manifest.taken_ms))

@@ -65,6 +65,12 @@ fn parse_local(text: &str, now_ms: u64, zone: &TimeZone) -> Option<DateTime> {
     Some(today.to_datetime(time))
 }
 
+/// A point's time as listings show it, which [`parse_point_time`] reads.
+pub fn format_point_time(taken_ms: u64) -> String {
+    let name = crate::store::point_name::PointName::new(0, taken_ms);
+    name.map_or_else(|_| taken_ms.to_string(), |name| name.key.format_time())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -175,7 +175,9 @@ impl RecorderTerm<'_> {
     async fn should_displace_recorder(&self) -> bool {
         self.wait_for_failures(|count| count >= FAILURES_MIN).await;
         let Some(current) = self.node.fetch_state().await else { return false };
-        sleep(self.claim_delay(&current)).await;
+        // The recorder retries within seconds at first, and a short fault is not worth a new copy.
+        let interval = Duration::from_millis(current.schedule.as_ref().map_or(0, |it| it.interval_ms));
+        sleep(interval + self.claim_delay(&current)).await;
         if !self.probe().await {
             return false;
         }

@@ -38,6 +38,7 @@ const PAGES_BY_SERVICES: &[(&str, &[&str])] = &[
             "reference/files",
             "reference/http-api",
             "reference/replicas",
+            "reference/restore-points",
             "reference/traffic",
         ],
     ),

@@ -117,7 +117,7 @@ async fn a_silent_node_is_replaced() {
 async fn a_recorder_is_displaced_only_by_a_better_one() {
     let cluster = run_for(310, FakeCluster { first_point_minutes: 300, ..FakeCluster::default() }).await;
     for (nodes, time_minutes, starts) in
-        [(vec![1, 2, 3], 600, vec![1]), (vec![], 10, vec![1]), (vec![1, 2], 6, vec![1, 3])]
+        [(vec![1, 2, 3], 600, vec![1]), (vec![], 10, vec![1]), (vec![1, 2], 7, vec![1, 3])]
     {
         cluster.lock().unwrap().without_destination = nodes;
         minutes(time_minutes).await;

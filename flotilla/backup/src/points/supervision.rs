@@ -1,0 +1,94 @@
+//! What surrounds a recorder: the check before it starts, and the cluster's record of its last point.
+
+use super::folder::PointFolder;
+use super::recorder::options::{RecordedPoint, RecorderOptions};
+use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT, fetch_cluster_id};
+use crate::cluster::connector::{AdminCall, Context};
+use crate::cluster::space_list::{check_no_restore, fetch_latest_spaces};
+use crate::error::Error;
+use crate::format::draft::PartialBackupGuard;
+use crate::random_id::random_u64;
+use client::Range;
+use kvserver::service::RestorePointStatusJson;
+use serde_json::json;
+use shardctrler::BackupRecord;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Checks, without copying anything, that all groups serve, no restore is under way, the passphrase fits, and the folder takes a file.
+pub async fn probe_recorder(context: &Context, options: &RecorderOptions) -> Result<(), Error> {
+    let client = context.connector.connect(DEFAULT_TIMEOUT).await?;
+    check_no_restore(&fetch_latest_spaces(&client, context).await?)?;
+    let name = format!("probe-{:016x}", random_u64());
+    // A scan asks every group.
+    client.scan(Range::prefix(name.as_bytes())).collect(1).await?;
+    let (cluster_id, folder) = (fetch_cluster_id(context).await?, &options.folder);
+    PointFolder::open(
+        folder,
+        cluster_id.as_deref(),
+        options.retention.clone(),
+        options.interval,
+        context.observer.clone(),
+    )?;
+    let draft = PartialBackupGuard::new(folder.join(name))?;
+    let write = async {
+        // A draft in a bucket has already written its lock.
+        if folder.is_remote() {
+            return Ok(());
+        }
+        draft
+            .folder()
+            .join_plain("probe")
+            .write_plain_file("probe")
+            .map_err(|error| folder.io_failure("write", error))
+    };
+    options.node_disk.run_while_room(options.node_disk.data_on_disk_of(&draft), write).await
+}
+
+/// The record of `point`, or why it does not count as the cluster's last one.
+pub fn good_point_record(options: &RecorderOptions, point: &RecordedPoint) -> Result<BackupRecord, String> {
+    let location = options.folder.with_address(&point.folder).absolute_address();
+    if point.manifest.damage.is_some() || point.manifest.describe_missing_keys().is_some() {
+        return Err(format!("the point lacks data, which `flotilla backup check` names: {location}"));
+    }
+    Ok(BackupRecord::new(point.taken_ms, &location))
+}
+
+/// Tells the cluster of a point or a failure, and whether to expect more points. Below level 5 this does nothing.
+pub async fn report_point_attempt(
+    context: &Context,
+    options: &RecorderOptions,
+    attempt: &Result<BackupRecord, String>,
+    continues: bool,
+) -> Result<(), Error> {
+    let (taken_ms, location) =
+        attempt.as_ref().map_or((0, ""), |point| (point.taken_ms, point.location.as_str()));
+    let interval_ms =
+        if continues { u64::try_from(options.interval.as_millis()).unwrap_or(u64::MAX) } else { 0 };
+    let body = json!({
+        "taken_ms": taken_ms, "location": location, "error": attempt.as_ref().err(), "interval_ms": interval_ms,
+        "without_files": options.without_files,
+    });
+    let call = AdminCall::post(RestorePointStatusJson::PATH, body);
+    AdminClient::new(context, REPORT_TIMEOUT).send_if_supported(&call).await.map(drop)
+}
+
+/// The folder of the cluster's scheduled points, or else that of its last point.
+pub async fn fetch_point_folder(context: &Context) -> Result<PathBuf, Error> {
+    let admin = AdminClient::new(context, DEFAULT_TIMEOUT);
+    let status = admin
+        .fetch_if_served::<RestorePointStatusJson>(AdminCall::get(RestorePointStatusJson::PATH))
+        .await?
+        .unwrap_or_default();
+    if let Some(schedule) = status.schedule {
+        return Ok(
+            Path::new(&schedule.destination).join(fetch_cluster_id(context).await?.unwrap_or_default())
+        );
+    }
+    let folder = status.last_point.as_deref().and_then(|point| Path::new(point).parent());
+    folder
+        .map(Path::to_owned)
+        .ok_or_else(|| Error::Invalid("the cluster knows of no restore points: name their folder".to_owned()))
+}
