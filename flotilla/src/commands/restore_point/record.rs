@@ -227,8 +227,9 @@ struct ParentProgress {
 }
 
 impl Progress for ParentProgress {
-    fn advance(&self, amount: u64) {
-        if amount > 0 && self.sent_at.get().elapsed() >= PROGRESS_INTERVAL {
+    /// A step counts even if it wrote nothing, as most do in a comparison with the chain.
+    fn advance(&self, _: u64) {
+        if self.sent_at.get().elapsed() >= PROGRESS_INTERVAL {
             self.sent_at.set(Instant::now());
             send_to_parent(&RecorderMessage::Progress);
         }
