@@ -39,6 +39,7 @@ mod topics;
 mod window;
 
 use service_cli::CliCommand;
+use service_host::dataset::DatasetKind;
 use service_host::topic_attachment::TopicAttachment;
 use service_host::{
     Automation, Command, ConnectHint, DataKind, Host, Listener, OffsetKeys, Parts, RequiredSpace,
@@ -105,6 +106,11 @@ impl Service for PubSubService {
 
     fn automations(&self) -> Vec<Automation> {
         vec![setting_cache::PUBSUB_RETENTION]
+    }
+
+    /// Retained messages are Redis keys.
+    fn dataset_kinds(&self) -> Vec<Box<dyn DatasetKind>> {
+        vec![Box::new(service_keyspace::RedisDatasetKind::for_one_space(self.name()))]
     }
 
     fn topic_attachment(&self) -> Option<Box<dyn TopicAttachment>> {

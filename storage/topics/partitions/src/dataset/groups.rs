@@ -77,7 +77,7 @@ pub(super) async fn plan_groups(
         }
         committing.extend((!offsets.is_empty()).then(|| group.clone()));
         let key = |index| offset_key(&group, destination.name, index);
-        let surplus = old.keys().filter(|index| !offsets.contains_key(index));
+        let surplus = old.keys().filter(|index| !offsets.contains_key(*index));
         let mut steps = Vec::from_iter(surplus.map(|index| KeyStep::write(SPACE, key(*index), None)));
         for (index, StoredOffset { committed, expires }) in offsets {
             let committed = CommittedOffset { topic_id, ..committed };

@@ -221,7 +221,7 @@ impl TopicRestorer<'_> {
                 return Ok(());
             }
             // Tells a lost fence from a busy consumer.
-            commit_fenced(self.writer, self.store.client.transaction()).await?;
+            commit_fenced(self.writer, self.store.client.transaction().get(keys::TOPICS)).await?;
         }
         Err(contended(self.name))
     }
