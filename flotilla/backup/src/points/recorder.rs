@@ -77,7 +77,9 @@ async fn record_at_intervals(
                 let running =
                     compactor.take().map_or_else(|| BackgroundCompactor::start(&recorder.folder), Ok)?;
                 compactor.insert(running).wake(may_prune(context).await);
-                delay = options.interval.saturating_sub(duration + ended_at.elapsed());
+                // Without a gap between slow points, the nodes could never collect chunks.
+                let gap = options.interval.min(duration / 4);
+                delay = options.interval.saturating_sub(duration + ended_at.elapsed()).max(gap);
                 (count, retry_delay, failing_since) = (count + 1, FIRST_RETRY_DELAY, None);
             }
             Ok(Err(error)) | Err(error) if count == 0 => return Err(error),
