@@ -48,10 +48,12 @@ fn sample_messages() -> Vec<Vec<u8>> {
         ControllerRpcRequest::Build,
         ControllerRpcRequest::InLineage(crate::ControllerLineage(3), vec![1, 7]),
         ControllerRpcRequest::Load,
+        ControllerRpcRequest::RestorePoints,
     ];
     let moves = vec![PlannedMove { shard: ShardId(7), from: GroupId(1), to: GroupId(2) }; 3];
     let shards = [(ShardId(300), ShardLoad { bytes: 1 << 40, ..ShardLoad::default() })].into();
     let words = [
+        ControllerRpcResponse::RestorePoints(proto::Epoch(1), Box::default()),
         ControllerRpcResponse::Load(NodeLoadReport { shards, ..NodeLoadReport::default() }),
         ControllerRpcResponse::Executed(Err(ControllerError::Stale { why: "why".into() })),
         ControllerRpcResponse::Unknown("why".into()),

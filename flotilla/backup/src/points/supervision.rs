@@ -8,7 +8,6 @@ use crate::cluster::space_list::{check_no_restore, fetch_latest_spaces};
 use crate::error::Error;
 use crate::format::draft::PartialBackupGuard;
 use crate::random_id::random_u64;
-use client::Range;
 use kvserver::service::RestorePointStatusJson;
 use serde_json::json;
 use shardctrler::BackupRecord;
@@ -17,13 +16,11 @@ use std::time::Duration;
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Checks, without copying anything, that all groups serve, no restore is under way, the passphrase fits, and the folder takes a file.
+/// Checks, without copying anything, that no restore is under way, the passphrase fits, and the folder takes a file.
 pub async fn probe_recorder(context: &Context, options: &RecorderOptions) -> Result<(), Error> {
     let client = context.connector.connect(DEFAULT_TIMEOUT).await?;
     check_no_restore(&fetch_latest_spaces(&client, context).await?)?;
     let name = format!("probe-{:016x}", random_u64());
-    // A scan asks every group.
-    client.scan(Range::prefix(name.as_bytes())).collect(1).await?;
     let (cluster_id, folder) = (fetch_cluster_id(context).await?, &options.folder);
     PointFolder::open(
         folder,

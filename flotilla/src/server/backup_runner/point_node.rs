@@ -47,6 +47,13 @@ impl LocalRecorderNode<'_> {
         Ok(command)
     }
 
+    /// No recorder succeeds without a group. The node is sure only of those in which it votes.
+    fn check_leaders(&self) -> Result<(), String> {
+        let groups = self.node.cluster_map().map(|map| map.groups).unwrap_or_default();
+        let leaderless = groups.iter().find(|it| it.leader.is_none() && it.voters.contains_key(&self.id));
+        leaderless.map_or(Ok(()), |it| Err(format!("{} has no leader", it.group)))
+    }
+
     async fn wait_for_give_up(&self) {
         loop {
             let changed = self.node.attributes_changed();
@@ -96,6 +103,7 @@ impl RecorderNode for LocalRecorderNode<'_> {
 
     fn probe<'a>(&'a self, state: &'a RestorePointState) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move {
+            self.check_leaders()?;
             let mut command = self.build_command(state)?;
             command.arg("--probe");
             run_child(command, [STALL_MARGIN; 2], &watch::Sender::default()).await
