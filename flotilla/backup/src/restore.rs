@@ -132,7 +132,11 @@ pub fn preview_restore<'a>(
         let parts = PartRestore::open(context, options, &folder).await?;
         let comparison =
             if options.is_bulk_load() { parts.preview_bulk_load().await? } else { parts.preview().await? };
-        Ok(RestorePreviewReport { folder, manifest: parts.backup.manifest().clone(), comparison })
+        Ok(RestorePreviewReport {
+            folder: folder.address,
+            manifest: parts.backup.manifest().clone(),
+            comparison,
+        })
     })
 }
 
@@ -167,7 +171,7 @@ async fn restore_until_last_step(
     }
     let mut parts = PartRestore::open(context, options, &folder).await?;
     let data = RestoredData::Compared(Box::pin(parts.write(&mut restore.spaces)).await?);
-    Ok(RestoreReport { folder, manifest: parts.backup.manifest().clone(), data })
+    Ok(RestoreReport { folder: folder.address, manifest: parts.backup.manifest().clone(), data })
 }
 
 async fn load_in_bulk(
@@ -279,7 +283,7 @@ async fn load_in_bulk(
     };
     restore.token_client = has_tokens.then_some(client);
     let data = RestoredData::Loaded { keys, has_files: wants_files };
-    Ok(RestoreReport { folder: chain[0].folder.clone(), manifest: manifest.clone(), data })
+    Ok(RestoreReport { folder: chain[0].folder.address.clone(), manifest: manifest.clone(), data })
 }
 
 /// The backup's own cluster has never stopped counting, and single trees have their own floors. In both cases the shards keep

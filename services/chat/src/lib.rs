@@ -23,7 +23,6 @@ mod socket;
 
 use rooms::RoomStore;
 use service_host::dataset::DatasetKind;
-use service_host::dataset::PlainSpace;
 use service_host::{
     ConnectHint, ConsolePage, DataKind, Host, Listener, NavGroup, Parts, RequiredSpace, RestorePlan, Right,
     Routes, Service, Settings, Task, with_state,
@@ -80,10 +79,6 @@ impl Service for ChatService {
 
     fn connect_hints(&self) -> Vec<ConnectHint> {
         vec![ConnectHint::for_listener("lines", "Chat", |at| at.send_line("guest"))]
-    }
-
-    fn plain_space(&self) -> Option<PlainSpace> {
-        Some(PlainSpace::new(self.name(), &[presence::PRESENCE_PREFIX]))
     }
 
     fn parts(&self, host: &Host) -> Parts {

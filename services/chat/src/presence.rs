@@ -13,7 +13,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 /// The prefix of presence keys: `here/{room}/person` for a membership, `here/{}/person` for a claimed name.
-pub(crate) const PRESENCE_PREFIX: &str = "here/";
+const PRESENCE_PREFIX: &str = "here/";
 
 /// A mirror of the presence keys, and this node's connections.
 #[derive(Debug)]

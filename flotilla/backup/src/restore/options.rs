@@ -9,6 +9,7 @@ use crate::datasets::space_kind::SpaceKind;
 use crate::format::manifest::BackupManifest;
 use crate::store::path::BackupPath;
 use service_host::dataset::ItemFilter;
+use std::path::PathBuf;
 use std::time::Duration;
 
 pub(super) const TREE_KIND: &str = "tree";
@@ -41,7 +42,7 @@ pub struct RestoreOptions {
 /// What a restore has written.
 pub struct RestoreReport {
     /// The backup's folder.
-    pub folder: BackupPath,
+    pub folder: PathBuf,
     /// Its manifest.
     pub manifest: BackupManifest,
     /// What was written.
@@ -64,7 +65,7 @@ pub enum RestoredData {
 /// What a restore would change.
 pub struct RestorePreviewReport {
     /// The backup's folder.
-    pub folder: BackupPath,
+    pub folder: PathBuf,
     /// Its manifest.
     pub manifest: BackupManifest,
     /// The changes.
