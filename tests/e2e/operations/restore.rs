@@ -227,7 +227,7 @@ async fn losing_removals(node: String) -> String {
 
 /// A proxy that holds requests starting with `line` until the test has passed the barrier twice; the first time is when such
 /// a request has arrived.
-async fn waiting(node: &str, line: &'static str, barrier: &Arc<Barrier>) -> String {
+pub(super) async fn waiting(node: &str, line: &'static str, barrier: &Arc<Barrier>) -> String {
     let barrier = barrier.clone();
     in_front(node, move |stream, asked| {
         let barrier = barrier.clone();

@@ -1,0 +1,171 @@
+//! Keys and spaces go back while the cluster runs.
+
+use crate::operations::restore::waiting;
+use crate::support::{ChildExt, Cli, ClusterExt, RunExt, in_time, one_node, until};
+use client::{Client, Operation, Range, Record, WritePrecondition};
+use std::sync::Arc;
+use std::time::Duration;
+use tests::Cluster;
+use tokio::sync::Barrier;
+
+/// Runs commands that must succeed, which are separated by semicolons.
+async fn run_all(cluster: &Cluster, lines: &str) {
+    for line in lines.split("; ") {
+        cluster.flotilla(0, line).await;
+    }
+}
+
+async fn records(client: &Client) -> Vec<Record> {
+    client.scan(Range::default()).collect(usize::MAX).await.unwrap()
+}
+
+async fn listing(client: &Client) -> String {
+    let pair = |record: &Record| format!("{}={}", record.key.escape_ascii(), record.value.escape_ascii());
+    Vec::from_iter(records(client).await.iter().map(pair)).join(" ")
+}
+
+/// A prefix returns with its TTLs and sequences, beside or in place. Equal keys, held locks and other keys are not even rewritten.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_prefix_goes_back_and_nothing_else() {
+    let cluster = Cluster::start(one_node()).await;
+    let (client, cli, backup) = (cluster.client().await, cluster.cli(), cluster.path("backup"));
+    client.put_next("a/", "old").await.unwrap();
+    run_all(&cluster, "kv put a/gone old; kv put a/lock old; kv put a/timed old --ttl 1h; kv put b old")
+        .await;
+    run_all(
+        &cluster,
+        &format!("backup {backup}; kv delete a/gone; kv put a/timed old; kv put a/later new; kv put b new"),
+    )
+    .await;
+    let lease = client.lease(Duration::from_secs(600)).await.unwrap();
+    client.transaction().put_leased("a/lock", "held", lease.id()).commit().await.unwrap();
+    let (before, restore) = (records(&client).await, format!("restore {backup} --prefix a/"));
+
+    let totals = cli.json(&format!("{restore} --into-existing")).await["totals"].clone();
+    assert_eq!(
+        ["created", "changed", "deleted"].map(|verb| totals[verb]["items"].as_u64().unwrap()),
+        [1, 1, 0]
+    );
+    let preview = cli.text(&format!("{restore} --replace --dry-run")).await;
+    assert!(preview.contains("delete\tspace default\ta/later") && !preview.contains("a/lock"), "{preview}");
+    cli.expect(0, &format!("{restore} --replace --yes")).await;
+    assert_eq!(listing(&client).await, "a/0000000001=old a/gone=old a/lock=held a/timed=old b=new");
+    assert_eq!(records(&client).await.iter().filter(|record| before.contains(record)).count(), 3);
+    assert!(format!("{:?}", client.key_lifetime(b"a/timed").await).contains("RemainingMs(3"));
+
+    cli.expect(0, &format!("{restore} --as copy/")).await;
+    assert!(listing(&client).await.ends_with("copy/gone=old copy/lock=old copy/timed=old"));
+    assert_eq!(client.put_next("copy/", "new").await.unwrap().number, 2);
+}
+
+/// Without a selection, a deleted space returns, later spaces and schedules go, and a closed space gets its keys and rules back.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_whole_cluster_goes_back() {
+    let cluster = Cluster::start(one_node()).await;
+    let (client, cli, backup) = (cluster.client().await, cluster.cli(), cluster.path("backup"));
+    run_all(&cluster, "space create lost --keys-max 7; space create shut; kv put k old --space lost; kv put k old --space shut").await;
+    run_all(&cluster, &format!("schedule create earlier --every 1d -- true; backup {backup}")).await;
+    run_all(&cluster, "space delete lost --yes; kv put k new --space shut; space set shut --access closed")
+        .await;
+    run_all(
+        &cluster,
+        "space create later; kv put k new --space later; schedule create later --every 1d -- true",
+    )
+    .await;
+
+    cli.run(&format!("restore {backup} --replace --yes")).await.expect(0, &["stay as they are: tokens"]);
+    let spaces = cli.json("space list").await.to_string();
+    assert!(
+        spaces.contains(r#""keys_max":7"#) && !spaces.contains("later") && !spaces.contains("closed"),
+        "{spaces}"
+    );
+    assert_eq!([listing(&client.space("lost")).await, listing(&client.space("shut")).await], ["k=old"; 2]);
+    let schedules = cli.text("schedule list").await;
+    assert!(schedules.contains("earlier") && !schedules.contains("later"), "{schedules}");
+    assert_eq!(cli.json("automation list").await["pauses"], serde_json::json!([]));
+}
+
+/// Each refusal names its cause. Neither it nor a dry run changes a key, or leaves a checkpoint.
+#[tokio::test(flavor = "multi_thread")]
+async fn refusals_and_dry_runs_change_nothing() {
+    let cluster = Cluster::start(one_node()).await;
+    let (client, cli) = (cluster.client().await, cluster.cli());
+    let [dated, base, next, phrase] = ["dated", "base", "next", "phrase"].map(|name| cluster.path(name));
+    run_all(
+        &cluster,
+        &format!(
+            "kv put k old; backup {dated} --dated; backup {base}; backup {next} --since {base}; kv put k new"
+        ),
+    )
+    .await;
+    std::fs::remove_dir_all(&base).unwrap();
+    std::fs::write(&phrase, "a passphrase").unwrap();
+    let (before, latest) = (records(&client).await, format!("{dated} --at latest"));
+    for (arguments, code, cause) in [
+        (format!("{dated} --at 2001-01-01T00:00:00Z --key k"), 1, "2001-01-01"),
+        (format!("{next} --key k"), 1, "builds on"),
+        (format!("{latest} --key k --passphrase-file {phrase}"), 1, "passphrase"),
+        (format!("{latest} --prefix typo/ --replace --yes"), 1, "has nothing for"),
+        (format!("{latest} --key k"), 1, "--into-existing"),
+        (format!("{latest} --key k --replace"), 2, "--yes"),
+        (format!("{latest} --space default --as access --replace --yes"), 1, "access"),
+        ("--at latest".to_owned(), 2, "no schedule"),
+        (format!("{latest} --dry-run"), 1, "holds keys"),
+        (format!("{latest} --into-existing --dry-run"), 0, "Using the point of"),
+        (format!("{latest} --replace --dry-run --output json"), 0, "Using the point of"),
+    ] {
+        cli.run(&format!("restore {arguments}")).await.expect(code, &[cause]);
+    }
+    assert_eq!(records(&client).await, before);
+    assert!(!cli.text("space list").await.contains("flotilla-restore"));
+}
+
+/// The same command resumes with the same backup, although its time has come to mean a later one. Other restores are refused meanwhile.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_resumed_restore_keeps_its_point() {
+    let cluster = Cluster::start(one_node()).await;
+    let (cli, dated, aside) = (cluster.cli(), cluster.path("dated"), cluster.path("aside"));
+    run_all(&cluster, &format!("kv put k first; backup {dated} --dated; kv put k second")).await;
+    let second = cli.json(&format!("backup {dated} --dated")).await["folder"].as_str().unwrap().to_owned();
+    std::fs::rename(&second, &aside).unwrap();
+    let (restore, barrier) =
+        (format!("restore {dated} --at latest --key k --into-existing"), Arc::new(Barrier::new(2)));
+    let node = waiting(&cluster.seeds()[0], "POST /v1/services/pauses", &barrier).await;
+    let mut killed = Cli::new(&node).spawn(&restore);
+    in_time(barrier.wait()).await;
+    killed.kill().await.unwrap();
+    std::fs::rename(&aside, &second).unwrap();
+
+    cli.run(&format!("restore {second} --key k --as copy")).await.expect(1, &["--key k --into-existing"]);
+    cli.run(&restore).await.expect(0, &["Resuming with the point of"]);
+    assert_eq!(listing(&cluster.client().await).await, "k=first");
+}
+
+/// A run that sleeps while another finishes its restore writes nothing when it wakes.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_superseded_run_writes_nothing() {
+    const KEYS: usize = 20_000;
+    let cluster = Cluster::start(one_node()).await;
+    let (client, backup) = (cluster.client().await, cluster.path("backup"));
+    let put_all = async |value: &str| {
+        let puts =
+            (0..KEYS).map(|number| Operation::put(format!("k{number}"), value, WritePrecondition::Any));
+        assert!(client.batch(puts).await.iter().all(Result::is_ok));
+    };
+    let count =
+        async |value: &str| records(&client).await.iter().filter(|record| record.value == value).count();
+    put_all("old").await;
+    cluster.flotilla(0, &["backup", &backup]).await;
+    put_all("wrong").await;
+    let restore = format!("restore {backup} --prefix k --replace --yes");
+    let mut late = cluster.cli().spawn(&restore);
+    until("a key is back", async || client.get("k0").await.unwrap().is_some_and(|it| it.bytes == "old"))
+        .await;
+    late.signal("STOP");
+    cluster.flotilla(0, &restore).await;
+    assert_eq!(count("old").await, KEYS);
+    put_all("new").await;
+    late.signal("CONT");
+    late.exit_code().await;
+    assert_eq!(count("new").await, KEYS);
+}
