@@ -4,3 +4,4 @@ mod files;
 mod keys;
 mod redis;
 mod schedule;
+mod topics;

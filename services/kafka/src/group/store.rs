@@ -50,7 +50,7 @@ pub(crate) fn plan_eviction(
     let mut record = decode(value).map_err(proto::IntoError::into_error)?;
     let summary = &mut record.summary;
     let is_reading = summary.state != GroupState::Empty
-        && summary.protocol_type == CONSUMER
+        && (record.consumer.is_some() || summary.protocol_type == CONSUMER)
         && [restore.destination.name, ANY_TOPIC].iter().any(|name| summary.topics.contains(*name));
     let is_outdated = moved.contains(&record.group_id) || (is_reading && restore.replaces_records());
     if !is_outdated {

@@ -1,0 +1,69 @@
+//! A topic goes back while a Kafka consumer is in its group.
+
+use crate::support::kafka::{EncodedFields, RawClient, take_string};
+use crate::support::{ClusterExt, NodeExt, RunExt, SecuredCluster, one_node, until_some};
+use bytes::Buf;
+
+const UNKNOWN_MEMBER_ID: i16 = 25;
+const NOT_COORDINATOR: i16 = 16;
+
+/// Records in chunks and in keys return with the group's offset. The member must join again, and another topic keeps its later state.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_topic_comes_back_with_its_offsets() {
+    let mut node = SecuredCluster::prepare(&one_node().with_fast_elections()).await;
+    let address = node.cluster.node(1).enable("kafka");
+    node.start_all().await;
+    let (api, cli, backup) = (node.api(1), node.cli(), node.cluster.path("backup"));
+    let append = async |value: &str, next: u64| {
+        for topic in ["orders", "other"] {
+            api.call(&format!("POST /v1/topics/{topic}/records"), value).await;
+            api.call(&format!("PUT /v1/topics/{topic}/groups/g"), &format!(r#"{{"next":"0:{next}"}}"#)).await;
+        }
+    };
+    let read = async |topic: &str| {
+        let lines = api.call(&format!("GET /v1/topics/{topic}/lines"), "").await.text();
+        let group = node.admin_json(1, &format!("GET /v1/topics/{topic}/groups/g"), "").await;
+        (Vec::from_iter(lines.lines().map(str::len)), group["offsets"][0]["offset"].as_u64())
+    };
+    for topic in ["orders", "other"] {
+        cli.expect(0, &["topic", "create", topic]).await;
+    }
+    append(&"x".repeat(600_000), 0).await;
+    append("two", 1).await;
+    cli.expect(0, &["backup", &backup]).await;
+    append("later", 3).await;
+    let printed = cli.expect(0, &["inspect-backup", "get", &backup, "--topic", "orders", "--key", "0"]).await;
+    assert!(printed.text().lines().nth(1).is_some_and(|line| line.contains(r#""value":"two""#)));
+
+    let group = || EncodedFields::default().string("g");
+    let call = async |key: i16, body: EncodedFields| {
+        RawClient::try_connect(&address).await?;
+        RawClient::authenticate(&address, &node.admin)
+            .await
+            .ok()?
+            .try_call(key, 2, body)
+            .await
+            .map(|mut it| it.split_off(4))
+    };
+    let (generation, member) = until_some("the consumer joins", async || {
+        let subscription = EncodedFields::default().i16(0).i32(1).string("orders").i32(-1);
+        let join = group().i32(600_000).i32(600_000).string("").string("consumer").i32(1).string("range");
+        let mut response = call(11, join.bytes(&subscription.0)).await?;
+        let (code, generation) = (response.get_i16(), response.get_i32());
+        let [_, _, member] = (code == 0).then(|| [(); 3].map(|()| take_string(&mut response)))?;
+        Some((generation, member))
+    })
+    .await;
+    cli.expect(0, &["restore", &backup, "--topic", "orders", "--replace", "--yes"]).await;
+    let heartbeat = until_some("the coordinator answers", async || {
+        let code = call(12, group().i32(generation).string(&member)).await?.get_i16();
+        (code != NOT_COORDINATOR).then_some(code)
+    });
+    assert_eq!(heartbeat.await, UNKNOWN_MEMBER_ID);
+    assert_eq!(read("orders").await, (vec![600_000, 3], Some(1)));
+    assert_eq!(read("other").await, (vec![600_000, 3, 5], Some(3)));
+
+    api.call("DELETE /v1/topics/orders", "").await;
+    cli.expect(0, &["restore", &backup, "--topic", "orders"]).await;
+    assert_eq!(read("orders").await, (vec![600_000, 3], Some(1)));
+}
