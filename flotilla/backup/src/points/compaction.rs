@@ -85,9 +85,9 @@ impl PointCompaction {
 
     async fn rewrite_points(&mut self, rewrites: &[PointRewrite]) -> Result<(), Error> {
         for rewrite in rewrites {
-            // Another compactor may have done it.
-            if self.catalog.find_point(rewrite.point).is_some_and(|point| point.summary.base != rewrite.base)
-            {
+            // Another compactor may have done it, or made the point full.
+            let base = self.catalog.find_point(rewrite.point).and_then(|point| point.summary.base);
+            if base.is_some() && base != rewrite.base {
                 rewrite_point(&mut self.catalog, *rewrite, &*self.observer).await?;
             }
         }
