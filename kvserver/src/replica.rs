@@ -269,7 +269,7 @@ impl Replica {
             let mut answer = machine.begin_read(space, operation, terms.projection, shards, &mut reads);
             if let Ok(operations::Reply::Lifetime(KeyLifetime::RemainingMs(left_ms))) = &mut answer {
                 // The machine's time is that of its last command, which is seconds old in a quiet group.
-                let lag_ms = self.group.time_ms().saturating_sub(raftstore::Machine::time_ms(machine));
+                let lag_ms = self.group.time_ms().saturating_sub(machine.time_ms());
                 *left_ms = left_ms.saturating_sub(lag_ms);
             }
             let cold_bytes: usize = reads.cold.iter().map(|(_, cold)| cold.length()).sum();

@@ -70,6 +70,7 @@ Exit codes:
   0  done
   1  failed: run it again to resume
   2  the command line is wrong
+  3  there is no point for --at, or the backup has nothing to compare for a selection
   129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it: run it again to resume";
 
 /// Restore a backup into a cluster.
@@ -137,7 +138,7 @@ impl RestoreArgs {
         let selectors = self.selection.to_selectors(self.new_name.clone())?;
         let address = match &self.folder {
             Some(folder) => folder.clone(),
-            None => fetch_scheduled_destination(context).await.map_err(into_failure)?.into(),
+            None => fetch_scheduled_destination(context).await.map_err(into_failure)?,
         };
         let options = RestoreOptions {
             folder: self.storage.resolve(&address)?,

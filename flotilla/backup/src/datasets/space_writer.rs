@@ -5,9 +5,8 @@
 
 use crate::kinds::new_restore_plans;
 use client::{Client, Transaction, Value, WritePrecondition};
+use futures_util::TryStreamExt;
 use futures_util::future::try_join_all;
-use futures_util::stream::FuturesUnordered;
-use futures_util::{StreamExt, TryStreamExt};
 use operations::KeyLifetime;
 use proto::{Code, Error, IntoError};
 use service_host::RestorePlan;
@@ -19,8 +18,6 @@ use std::time::Duration;
 /// The limits of one transaction, which one key may exceed. A key takes two of its 1,024 conditions and actions.
 const BATCH_KEYS_MAX: usize = 500;
 const BATCH_BYTES_MAX: usize = 512 << 10;
-
-const BATCHES_IN_FLIGHT_MAX: usize = 8;
 
 /// How often a single key is tried while clients change it. A larger batch is halved instead.
 const CONFLICTS_MAX: u32 = 20;
@@ -59,10 +56,9 @@ impl<'a> SpaceWriter<'a> {
         }
     }
 
+    /// Sends one transaction at a time, because each locks the fence's key.
     pub(super) async fn apply_changes(&self) -> Result<(), Error> {
-        // A service's keys may refer to earlier ones, as a site does to its files, and its markers would make batches conflict.
-        let in_flight_max = if self.plain.is_some() { 1 } else { BATCHES_IN_FLIGHT_MAX };
-        let (mut changes, mut in_flight) = (self.restore.changes.read_changes(), FuturesUnordered::new());
+        let mut changes = self.restore.changes.read_changes();
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while let Some(change) = changes.try_next().await? {
             if change.wanted.iter().chain(&change.current).any(|item| item.class == ItemClass::Metadata) {
@@ -72,17 +68,13 @@ impl<'a> SpaceWriter<'a> {
             let record = self.read_wanted(&change).await?;
             let size = 2 * change.name.len() + record.as_ref().map_or(0, |record| record.value.len());
             if batch.len() == BATCH_KEYS_MAX || bytes + size > BATCH_BYTES_MAX {
-                in_flight.push(self.write_batch(std::mem::take(&mut batch)));
+                self.write_batch(std::mem::take(&mut batch)).await?;
                 bytes = 0;
-            }
-            if in_flight.len() == in_flight_max {
-                in_flight.next().await.transpose()?;
             }
             batch.push(PendingKeyWrite { change, record });
             bytes += size;
         }
-        in_flight.push(self.write_batch(batch));
-        in_flight.try_collect::<()>().await?;
+        self.write_batch(batch).await?;
         self.raise_versions().await
     }
 

@@ -9,24 +9,23 @@ use crate::cluster::space_list::fetch_latest_spaces;
 use crate::datasets::cluster_view::peek_time;
 use crate::error::Error;
 use crate::points::lookup::{find_backup_at, find_backup_by_id};
+use crate::points::supervision::fetch_point_folder;
 use crate::points::time::parse_point_time;
 use crate::store::path::BackupPath;
-use kvserver::service::{BackupStatusJson, RestorePointStatusJson};
+use kvserver::service::BackupStatusJson;
+use std::path::PathBuf;
 
 /// Where the cluster records its restore points, or else its scheduled backups.
-pub async fn fetch_scheduled_destination(context: &Context) -> Result<String, Error> {
+pub async fn fetch_scheduled_destination(context: &Context) -> Result<PathBuf, Error> {
+    let no_points = match fetch_point_folder(context).await {
+        Err(error @ Error::Invalid(_)) => error,
+        found => return found,
+    };
     let admin = AdminClient::new(context, DEFAULT_TIMEOUT);
-    let points: Option<RestorePointStatusJson> =
-        admin.fetch_if_served(AdminCall::get(RestorePointStatusJson::PATH)).await?;
-    if let Some(schedule) = points.and_then(|status| status.schedule) {
-        return Ok(schedule.destination);
-    }
     let backups: Option<BackupStatusJson> =
         admin.fetch_if_served(AdminCall::get(BackupStatusJson::PATH)).await?;
-    let why = "the cluster has no schedule of restore points or backups: name their folder";
-    backups
-        .and_then(|status| Some(status.schedule?.destination))
-        .ok_or_else(|| Error::Invalid(why.to_owned()))
+    let schedule = backups.and_then(|status| status.schedule).ok_or(no_points)?;
+    Ok(PathBuf::from(schedule.destination).join(fetch_cluster_id(context).await?.unwrap_or_default()))
 }
 
 /// The folder of the backup to restore. It tells the operator which one `--at` has chosen.

@@ -102,14 +102,14 @@ async fn refusals_and_dry_runs_change_nothing() {
     std::fs::write(&phrase, "a passphrase").unwrap();
     let (before, latest) = (records(&client).await, format!("{dated} --at latest"));
     for (arguments, code, cause) in [
-        (format!("{dated} --at 2001-01-01T00:00:00Z --key k"), 1, "2001-01-01"),
+        (format!("{dated} --at 2001-01-01T00:00:00Z --key k"), 3, "before the first"),
         (format!("{next} --key k"), 1, "builds on"),
         (format!("{latest} --key k --passphrase-file {phrase}"), 1, "passphrase"),
-        (format!("{latest} --prefix typo/ --replace --yes"), 1, "has nothing for"),
+        (format!("{latest} --prefix typo/ --replace --yes"), 3, "has nothing for"),
         (format!("{latest} --key k"), 1, "--into-existing"),
         (format!("{latest} --key k --replace"), 2, "--yes"),
         (format!("{latest} --space default --as access --replace --yes"), 1, "access"),
-        ("--at latest".to_owned(), 2, "no schedule"),
+        ("--at latest".to_owned(), 2, "name their folder"),
         (format!("{latest} --dry-run"), 1, "holds keys"),
         (format!("{latest} --into-existing --dry-run"), 0, "Using the point of"),
         (format!("{latest} --replace --dry-run --output json"), 0, "Using the point of"),
