@@ -126,6 +126,9 @@ impl FormatLevel {
     /// Reads of a key's remaining TTL, which a restore of parts compares with the backup's.
     pub const KEY_LIFETIMES: Self = Self(5);
 
+    /// The tree commands that put earlier contents back while the tree serves.
+    pub const TREE_RESTORES: Self = Self(5);
+
     /// The highest that this build reads.
     pub const LATEST: Self = Self::FILE_IDS;
 }

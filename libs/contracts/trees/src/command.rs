@@ -4,7 +4,10 @@ use crate::entry::KeyCounters;
 use crate::key_range::KeyRange;
 use crate::layout::TreeRoot;
 use crate::limits::{LARGE_VALUE_BYTES_MAX, PART_BYTES, STAGED_PARTS_MAX};
-use crate::znodes::{BATCH_REQUESTS_MAX, ZnodeCommand, ZnodeOperation};
+use crate::restore::{RestoreStep, RestoredItem};
+use crate::znodes::{
+    ACL_BYTES_MAX, AclEntry, BATCH_REQUESTS_MAX, ZnodeCommand, ZnodeKind, ZnodeOperation, is_valid_path,
+};
 use crate::{INSTRUCTIONS_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use bincode::{BorrowDecode, Decode, Encode};
 use proto::{Code, Error, FormatLevel, Operation, TREE_COMMAND_MARK};
@@ -104,6 +107,9 @@ pub enum TreeCommand<'a> {
     /// A transaction that depends on values. It is refused as changed only if a copy is missing.
     #[doc(hidden)]
     ValueTransaction(Vec<Instruction<'a>>, Vec<StoredValueDependency<'a>>),
+    /// Puts earlier contents back. It is refused as [superseded](crate::TreeRefusal::Superseded) once the run has lost the tree.
+    #[doc(hidden)]
+    Restore { run: u64, step: RestoreStep<'a> },
 }
 
 /// A step of a transaction. Branches only skip forward, so nesting needs no recursion.
@@ -308,6 +314,7 @@ impl<'a> TreeCommand<'a> {
             | Self::RunStaged { .. }
             | Self::CopyValues(_)
             | Self::ValueTransaction(..) => FormatLevel::TREE_SCRATCH_RECORDS,
+            Self::Restore { .. } => FormatLevel::TREE_RESTORES,
             _ => FormatLevel::TREES,
         }
     }
@@ -321,6 +328,9 @@ impl<'a> TreeCommand<'a> {
                 program.iter().any(|step| matches!(step, Instruction::Put { .. }))
             }
             Self::Znodes(command) => command.adds_data(),
+            Self::Restore { step: RestoreStep::Write(items), .. } => items
+                .iter()
+                .any(|item| !matches!(item, RestoredItem::KeyDeletion(_) | RestoredItem::ZnodeDeletion(_))),
             _ => matches!(self, Self::GrantLease { .. } | Self::Load { .. }),
         }
     }
@@ -346,6 +356,10 @@ impl<'a> TreeCommand<'a> {
             Self::Load { ref items, .. } => {
                 check_size(Code::BatchTooLarge, "number of items", items.len(), INSTRUCTIONS_MAX)?;
                 items.iter().try_for_each(|item| item.check_limits(value_bytes_max))
+            }
+            Self::Restore { step: RestoreStep::Write(ref items), .. } => {
+                check_size(Code::BatchTooLarge, "number of items", items.len(), INSTRUCTIONS_MAX)?;
+                items.iter().try_for_each(|item| check_restored_item(item, value_bytes_max))
             }
             Self::GrantLease { lease, .. } => require(lease != 0, "a lease's id must not be 0"),
             Self::Znodes(ZnodeCommand::OpenSession { session, .. }) => {
@@ -432,6 +446,26 @@ impl Relation {
             Self::Less => order.is_lt(),
             Self::NotEqual => order.is_ne(),
         }
+    }
+}
+
+fn check_restored_item(item: &RestoredItem<'_>, value_bytes_max: usize) -> Result<(), Error> {
+    let check_path = |path: &str| require(is_valid_path(path), "a znode's path is invalid");
+    match *item {
+        RestoredItem::Key { key, value, .. } => check_entry(key, value, value_bytes_max),
+        RestoredItem::KeyDeletion(_) => Ok(()),
+        RestoredItem::Znode { path, data, ref metadata } => {
+            require(metadata.attributes.kind != ZnodeKind::Ephemeral, "an ephemeral znode needs a session")?;
+            require(metadata.version < LOADED_COUNTER_MAX, "a znode's version is out of range")?;
+            check_size(
+                Code::BadRequest,
+                "size of an ACL",
+                AclEntry::size_bytes(&metadata.acl),
+                ACL_BYTES_MAX,
+            )?;
+            check_path(path).and_then(|()| check_value(data, value_bytes_max))
+        }
+        RestoredItem::ZnodeDeletion(path) | RestoredItem::Sequence { path, .. } => check_path(path),
     }
 }
 

@@ -28,6 +28,8 @@ mod outcome;
 mod page;
 mod query;
 mod reader;
+#[doc(hidden)]
+pub mod restore;
 mod state;
 mod store;
 #[cfg(test)]

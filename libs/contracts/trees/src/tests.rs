@@ -1,5 +1,6 @@
 //! A tree in memory, against a model that keeps every revision whole.
 
+mod restoring;
 mod scratch;
 mod znodes;
 

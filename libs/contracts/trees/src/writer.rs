@@ -4,6 +4,7 @@ mod compaction;
 mod incarnation;
 mod leases;
 mod loading;
+mod restoring;
 mod scratch;
 mod sessions;
 mod transaction;
@@ -17,6 +18,7 @@ use crate::entry::{HistoryPosition, KeyCounters};
 use crate::layout::{RootRecord, TreeRoot, tail_key};
 use crate::outcome::{TreeOutcome, TreeRefusal};
 use crate::reader::TreeReader;
+use crate::restore::RestoreStep;
 use crate::state::{TreePhase, TreeState};
 use crate::store::TreeStore;
 use crate::znodes::ZnodeCommand;
@@ -55,6 +57,8 @@ enum ScratchRecordName<'a> {
     ValueCopy(&'a [u8], u8),
     /// About how much memory all copies take.
     CopiedBytes,
+    /// The restore or rewind that may write, and the revision that it pins.
+    RestoreRun,
 }
 
 /// A tree during one command.
@@ -89,7 +93,11 @@ pub fn apply(
             return apply(store, root, &command);
         }
         _ if tree.stored.is_some() => {}
-        TreeCommand::Load { .. } | TreeCommand::FinishLoad { .. } => return Err(TreeRefusal::Superseded),
+        TreeCommand::Load { .. }
+        | TreeCommand::FinishLoad { .. }
+        | TreeCommand::Restore { step: RestoreStep::Write(_) | RestoreStep::Finish, .. } => {
+            return Err(TreeRefusal::Superseded);
+        }
         TreeCommand::Delete | TreeCommand::DeleteWithTombstone
             if tree.reader().record(root.key()).is_none() =>
         {
@@ -238,6 +246,7 @@ impl<'w, S: TreeStore> TreeWriter<'w, S> {
             }
             TreeCommand::CopyValues(ref ranges) => self.start_copying(ranges),
             TreeCommand::Znodes(ref command) => return Ok((true, self.run_session_command(command)?)),
+            TreeCommand::Restore { run, ref step } => return self.run_restore_step(run, step),
             TreeCommand::Compact(revision) => self.compact(revision)?,
             TreeCommand::CompactAll => self.skip_to(self.state.revision + 1),
             TreeCommand::SetRetention(retention_ms) => self.set_retention(retention_ms),

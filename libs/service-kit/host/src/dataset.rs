@@ -258,6 +258,11 @@ pub trait DatasetWriter {
     /// The client, the time since the backup, and the fence against a run that has taken over.
     fn target(&self) -> &RestoreTarget;
 
+    /// Fails if another run has taken over. It is for writes that no transaction can carry, which need a fence of their own.
+    fn check_ownership(&self) -> DataFuture<'_, ()> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// Creates a space if it is missing, with the rules that the backup has for the space `source`.
     fn ensure_space<'a>(&'a self, name: &'a str, source: &'a str) -> DataFuture<'a, ()>;
 

@@ -52,6 +52,10 @@ impl<S: TreeStore> TreeWriter<'_, S> {
     /// Each change before the target takes the version that it replaced with it, and a deletion also itself. So the changes
     /// that can still be watched keep their previous values.
     pub(super) fn purge_step(&mut self) {
+        if self.pinned_revision().is_some_and(|pinned| pinned < self.state.purge_target) {
+            self.set_timer(Timer::Purge, Some(PURGE_DELAY_MS));
+            return;
+        }
         // Raised before the first record goes, so a read between two steps fails instead of seeing half a history.
         self.state.purged = self.state.purge_target;
         let (tree, mut doomed) = (self.reader(), Vec::new());

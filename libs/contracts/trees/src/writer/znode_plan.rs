@@ -2,8 +2,9 @@
 //!
 //! The checks are in ZooKeeper's order, because that decides which error a client gets.
 
-use crate::entry::KeyCounters;
+use crate::entry::{HistoryPosition, KeyCounters};
 use crate::reader::TreeReader;
+use crate::restore::ZnodeMetadata;
 use crate::store::OrderedRecords;
 use crate::znodes::{
     ACL_BYTES_MAX, AclEntry, AclIdentities, BUILT_IN_PATHS, CONTAINER_GRACE_MS, EXPIRING_LEASE, Permissions,
@@ -53,6 +54,10 @@ pub(super) struct FoundZnode {
 impl<'a, 'r, 'v, R: OrderedRecords> ZnodePlan<'a, 'r, 'v, R> {
     pub(super) fn new(tree: TreeReader<'a, 'r, R>, revision: u64) -> Self {
         Self { tree, revision, step: 1, writes: PlannedWrites::default(), latest: BTreeMap::new() }
+    }
+
+    pub(super) fn at_step(self, step: u16) -> Self {
+        Self { step, ..self }
     }
 
     pub(super) fn finish(self) -> PlannedWrites<'v> {
@@ -154,6 +159,68 @@ impl<'a, 'r, 'v, R: OrderedRecords> ZnodePlan<'a, 'r, 'v, R> {
             ZnodeKind::Ttl(_) => self.writes.emptied.push(path.into()),
             ZnodeKind::Persistent | ZnodeKind::Ephemeral => {}
         }
+    }
+
+    /// Deletes a znode, unless it is built in, ephemeral or has children.
+    pub(super) fn remove_if_unused(&mut self, path: &str) {
+        if let Some(found) = self.find(path).filter(|_| !BUILT_IN_PATHS.contains(&path))
+            && found.znode.attributes.kind != ZnodeKind::Ephemeral
+            && found.znode.directory.children == 0
+        {
+            self.remove(path, &found);
+        }
+    }
+
+    pub(super) fn raise_sequence(&mut self, path: &str, sequence: i32) {
+        if let Some(found) = self.find(path).filter(|it| it.znode.directory.sequence < sequence) {
+            let directory = ZnodeDirectory { sequence, ..found.znode.directory };
+            self.write_directory(path, found.directory_counters, &directory);
+        }
+    }
+
+    /// Creates or overwrites a znode, in up to two steps, and lowers no counter. `None` if it has no parent that can have children.
+    pub(super) fn restore(&mut self, path: &str, data: &'v [u8], wanted: &ZnodeMetadata) -> Option<()> {
+        let (contents, is_new) = ((wanted.attributes, Some(data)), self.find(path).is_none());
+        if is_new {
+            let parent = self
+                .find(parent_path(path)?)
+                .filter(|it| it.znode.attributes.kind != ZnodeKind::Ephemeral)?;
+            self.create(path, parent, contents, &wanted.acl, 0);
+        }
+        let FoundZnode { znode, data_counters, directory_counters } = self.find(path)?;
+        if znode.attributes.kind == ZnodeKind::Ephemeral {
+            return Some(());
+        }
+        let old = &znode.directory;
+        let directory = ZnodeDirectory {
+            sequence: old.sequence.max(wanted.sequence).max(self.last_stored_sequence(path).unwrap_or(0)),
+            acl_version: old.acl_version.wrapping_add((old.acl != wanted.acl).into()).max(wanted.acl_version),
+            acl: wanted.acl.clone(),
+            ..*old
+        };
+        if directory != *old {
+            self.write_directory(path, directory_counters, &directory);
+        }
+        // Watchers know a creation by its version, so a higher one takes a second write.
+        if !is_new || wanted.version > 1 {
+            self.step += 1;
+            if znode.attributes.kind != wanted.attributes.kind {
+                let is_container = wanted.attributes.kind == ZnodeKind::Container;
+                self.writes.timers.push((path.into(), is_container.then_some(CONTAINER_GRACE_MS)));
+            }
+            let lease = if wanted.attributes.kind == ZnodeKind::Persistent { 0 } else { EXPIRING_LEASE };
+            let version = znode.counters.version.max(wanted.version.saturating_sub(1));
+            self.write_data(path, data_counters, KeyCounters { lease, version, ..znode.counters }, contents);
+        }
+        Some(())
+    }
+
+    /// Also that of a deleted znode, while the history has it.
+    fn last_stored_sequence(&self, path: &str) -> Option<i32> {
+        let key = directory_key(path);
+        let (version, _) =
+            self.tree.versions_of(&key, HistoryPosition::LATEST).find(|(it, _)| !it.is_deletion())?;
+        proto::decode::<ZnodeDirectory>(version.attributes()).ok().map(|directory| directory.sequence)
     }
 
     /// Returns the new znode's path, and its parent.

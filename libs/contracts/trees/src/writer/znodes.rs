@@ -98,11 +98,11 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         }
     }
 
-    fn plan<'v>(&self) -> ZnodePlan<'_, '_, 'v, S::Records> {
+    pub(super) fn plan<'v>(&self) -> ZnodePlan<'_, '_, 'v, S::Records> {
         ZnodePlan::new(self.reader(), self.state.revision + 1)
     }
 
-    fn apply_plan(&mut self, PlannedWrites { versions, timers, emptied }: PlannedWrites<'_>) {
+    pub(super) fn apply_plan(&mut self, PlannedWrites { versions, timers, emptied }: PlannedWrites<'_>) {
         for version in versions {
             let new = version
                 .new

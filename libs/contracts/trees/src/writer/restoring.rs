@@ -1,0 +1,102 @@
+//! Runs the steps of a restore into a serving tree. The current run is a scratch record, so a client that dies pins nothing for long.
+
+use super::{ScratchRecordName, Timer, TreeWriter};
+use crate::key_range::KeyRange;
+use crate::outcome::TreeRefusal;
+use crate::restore::{RESTORE_RUN_TTL_MS, RestoreStep, RestoredItem};
+use crate::store::TreeStore;
+use bincode::{Decode, Encode};
+
+#[derive(Clone, Copy, Encode, Decode)]
+struct RestoreRun {
+    id: u64,
+    incarnation: u64,
+    pinned_revision: Option<u64>,
+}
+
+impl<S: TreeStore> TreeWriter<'_, S> {
+    pub(super) fn run_restore_step(
+        &mut self,
+        id: u64,
+        step: &RestoreStep<'_>,
+    ) -> Result<(bool, u64), TreeRefusal> {
+        let own = self.restore_run().filter(|run| run.id == id).ok_or(TreeRefusal::Superseded);
+        match *step {
+            RestoreStep::Begin { pinned_revision } => {
+                pinned_revision.map_or(Ok(()), |revision| self.check_pinnable(revision))?;
+                self.set_restore_run(Some(RestoreRun {
+                    id,
+                    incarnation: self.state.incarnation,
+                    pinned_revision,
+                }));
+            }
+            RestoreStep::Write(ref items) => {
+                self.set_restore_run(Some(own?));
+                return Ok(self.write_restored_items(items));
+            }
+            RestoreStep::Finish => own.map(|_| self.set_restore_run(None))?,
+        }
+        Ok((true, 0))
+    }
+
+    pub(super) fn pinned_revision(&self) -> Option<u64> {
+        self.restore_run()?.pinned_revision
+    }
+
+    fn check_pinnable(&self, revision: u64) -> Result<(), TreeRefusal> {
+        if self.pinned_revision().is_some_and(|pinned| pinned <= revision) {
+            self.state.check_unpurged(revision)
+        } else {
+            self.state.check_revision(revision)
+        }
+    }
+
+    fn restore_run(&self) -> Option<RestoreRun> {
+        let run: RestoreRun = proto::decode(self.scratch(ScratchRecordName::RestoreRun)?).ok()?;
+        (run.incarnation == self.state.incarnation).then_some(run)
+    }
+
+    fn set_restore_run(&mut self, run: Option<RestoreRun>) {
+        let encoded = run.map(|run| proto::encode(&run));
+        self.set_scratch(ScratchRecordName::RestoreRun, encoded.as_deref(), RESTORE_RUN_TTL_MS);
+    }
+
+    fn write_restored_items(&mut self, items: &[RestoredItem<'_>]) -> (bool, u64) {
+        let (mut has_parents, mut deleted) = (true, 0);
+        // A znode may take two steps.
+        for (item, step) in items.iter().zip((1..u16::MAX).step_by(2)) {
+            let changes_before = self.changes;
+            match *item {
+                RestoredItem::Key { key, .. } | RestoredItem::KeyDeletion(key)
+                    if self.reader().current(key).is_some_and(|current| current.lease != 0) => {}
+                RestoredItem::Key { key, value, lease, ttl_ms } => {
+                    if lease != 0 && self.reader().lease_ttl_ms(lease).is_none() {
+                        self.write_lease(lease, ttl_ms);
+                        self.set_timer(Timer::Lease(lease), Some(ttl_ms));
+                    }
+                    self.put(key, (value, None), Some(lease), step);
+                    self.copy_value(key, value, step);
+                }
+                RestoredItem::KeyDeletion(key) => self.delete(KeyRange::Key(key), step),
+                RestoredItem::Znode { path, data, ref metadata } => {
+                    let mut plan = self.plan().at_step(step);
+                    has_parents &= plan.restore(path, data, metadata).is_some();
+                    self.apply_plan(plan.finish());
+                }
+                RestoredItem::ZnodeDeletion(path) => {
+                    let mut plan = self.plan().at_step(step);
+                    plan.remove_if_unused(path);
+                    self.apply_plan(plan.finish());
+                }
+                RestoredItem::Sequence { path, at_least } => {
+                    let mut plan = self.plan().at_step(step);
+                    plan.raise_sequence(path, at_least);
+                    self.apply_plan(plan.finish());
+                }
+            }
+            let is_deletion = matches!(item, RestoredItem::KeyDeletion(_) | RestoredItem::ZnodeDeletion(_));
+            deleted += u64::from(is_deletion && self.changes > changes_before);
+        }
+        (has_parents, deleted)
+    }
+}
