@@ -25,12 +25,12 @@ pub(crate) async fn verify_backups(
     with_packs: bool,
     observer: &dyn Observer,
 ) -> Result<(), Error> {
-    let progress = observer.begin_stage(Stage::VerifyFiles);
+    let total = backups.iter().map(|backup| backup.bytes_to_verify(with_packs)).sum();
+    let progress = observer.begin_stage(Stage::VerifyBytes(total));
     let mut damaged = Vec::new();
     for backup in backups {
-        for damage in backup.verify_files(with_packs)? {
+        for damage in backup.verify_files(with_packs, |bytes| progress.advance(bytes))? {
             damaged.extend(damage);
-            progress.advance(1);
             tokio::task::yield_now().await;
         }
     }
@@ -42,8 +42,13 @@ pub async fn check_backup(folder: &BackupPath, observer: &dyn Observer) -> Resul
     let chain = StoredBackup::open_backup(folder)?.lock_with_ancestors()?;
     verify_backups(&chain, chain[0].manifest.needs_packs(), observer).await?;
     let (manifest, mut keys) = (&chain[0].manifest, 0_u64);
-    let inventory =
-        BackupInventory::read(&manifest.spaces, merge_chain(&chain)?, observer, |_, _, _| keys += 1).await?;
+    let progress = observer.begin_stage(Stage::ReadKeys(manifest.keys));
+    let inventory = BackupInventory::read(&manifest.spaces, merge_chain(&chain)?, observer, |_, _, _| {
+        keys += 1;
+        progress.advance(1);
+    })
+    .await?;
+    drop(progress);
     // A manifest of level 4 does not name them.
     let manifest = BackupManifest { missing_trees: inventory.incomplete_trees.clone(), ..manifest.clone() };
     let expected_keys = manifest.keys;

@@ -3,6 +3,7 @@
 pub(crate) mod checksums;
 pub(crate) mod damage;
 pub(crate) mod draft;
+pub(crate) mod excerpt;
 mod gzip;
 pub(crate) mod inventory;
 pub(crate) mod manifest;

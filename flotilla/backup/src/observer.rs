@@ -49,6 +49,8 @@ pub enum Stage {
     CopyChunks,
     /// Verifies checksums; counts files.
     VerifyFiles,
+    /// Verifies about this many bytes, if that is known.
+    VerifyBytes(Option<u64>),
     /// Reads about this many keys of a backup.
     ReadKeys(u64),
     /// Writes this many bytes of chunks to a cluster.

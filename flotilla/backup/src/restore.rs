@@ -48,16 +48,17 @@ use common::btree::CollectBTree;
 use contents::{RestoreContents, SpaceHandling};
 use futures_util::TryFutureExt;
 use futures_util::future::LocalBoxFuture;
-use key_files::backup_entry::{BackupEntryOrTombstone, KeyOrSequenceValue};
+use key_files::backup_entry::{BackupEntryOrTombstone, BackupKeyExpiry, KeyOrSequenceValue};
 use kvserver::RecoveryKey;
 use kvserver::service::SpaceJson;
 use origin::find_foreign_origin;
 use parts::PartRestore;
 use preflight::{BulkLoad, check_destination, require_empty};
-use puts::RestoreWriter;
+use puts::{RestoreWriter, RestoredKey};
 use service_host::RestoreGap;
 use shortage::{add_shortage_advice, retry_while_full};
 use spaces::{SpaceRuleLifter, try_record_restore_start};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::coop::consume_budget;
 
@@ -205,7 +206,7 @@ async fn load_in_bulk(
             ));
             context.observer.confirm(Question::ReplaceKeys).await?;
         }
-        raise_audit_sequence(options, &chain, &client, &there).await?;
+        raise_audit_sequence(options, (&chain, &contents), &client, &there).await?;
         restore_signing_key().await?;
         let review = automations::find_automations_to_review(&contents, &client, &there).await?;
         let before = PreRestoreState {
@@ -254,7 +255,8 @@ async fn load_in_bulk(
         true => spaces.create_spaces(&wanted).await?,
         false => spaces.create_spaces_without_rules(&wanted).await?,
     }
-    retry_while_full(options.timeout, || sequences::raise_sequences(&chain, &client, &wanted)).await?;
+    retry_while_full(options.timeout, || sequences::raise_sequences((&chain, &contents), &client, &wanted))
+        .await?;
     let selected_keys =
         write_contents(context, options, (&chain, &contents), (&client, is_new), (&mut note, &run)).await?;
     if manifest.is_partial() && wants_files && is_new && selection.is_none() {
@@ -347,18 +349,18 @@ async fn write_contents(
 /// Audit records are numbered, and this restore's must follow the backup's.
 async fn raise_audit_sequence(
     options: &RestoreOptions,
-    chain: &[StoredBackup],
+    (chain, contents): (&[StoredBackup], &RestoreContents),
     client: &Client,
     there: &[SpaceJson],
 ) -> Result<(), Error> {
     let has_audit =
         !options.into_existing && options.is_whole() && there.iter().any(|space| space.name == access::SPACE);
     let audited = chain[0].manifest.spaces.iter().filter(|space| has_audit && space.name == access::SPACE);
-    sequences::raise_sequences(chain, client, &audited.collect::<Vec<_>>()).await
+    sequences::raise_sequences((chain, contents), client, &audited.collect::<Vec<_>>()).await
 }
 
-/// Writes the ordinary keys from the checkpoint on, subject to `expect`. Updates `note` periodically and at the end, which
-/// fails if another run has taken over. Returns the backup's key count in all restored spaces.
+/// Writes the ordinary keys from the checkpoint on, subject to `expect`. Updates `note` periodically and at the end.
+/// Fails if another run has taken over. Returns the backup's key count in all restored spaces.
 async fn put_keys(
     (chain, contents): (&[StoredBackup], &RestoreContents),
     client: &Client,
@@ -367,17 +369,20 @@ async fn put_keys(
     timeout: Duration,
 ) -> Result<u64, Error> {
     let manifest = &chain[0].manifest;
-    let homes =
-        contents.spaces.iter().map(|(id, space)| (*id, (space, client.space(&space.name)))).collect_map();
+    let homes = contents
+        .spaces
+        .iter()
+        .map(|(id, space)| (*id, (space, Arc::<str>::from(space.name.as_str()))))
+        .collect_map();
     let (progress, mut puts) = (
         contents.observer.begin_stage(Stage::RestoreKeys(manifest.keys)),
-        RestoreWriter::new(manifest.taken_ms, timeout),
+        RestoreWriter::new(client, run, timeout),
     );
     let (after, mut entries) = (note.resume_position().cloned(), merge_chain(chain)?);
     let services = service_catalog::all_services();
     let numbered =
         Vec::from_iter(services.iter().filter_map(|it| Some((it.name(), it.version_numbered_prefix()?))));
-    let mut keys = 0;
+    let (mut keys, mut last) = (0, None);
     while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
         consume_budget().await;
         let Some(KeyOrSequenceValue::Key { value, stay, version }) = held else { continue };
@@ -395,13 +400,13 @@ async fn put_keys(
             continue;
         }
         if let Some(prefix) = contents.replaced_prefix(space, &place.key) {
-            run.delete_prefix(home, prefix).await?;
+            run.delete_prefix(&client.space(home), prefix).await?;
         }
         let value = contents.shifted(space, &place.key, value, gap);
         let is_numbered = numbered
             .iter()
             .any(|(name, prefix)| *name == space.name && place.key.starts_with(prefix.as_bytes()));
-        let version = if is_numbered { version } else { 1 };
+        let version_min = if is_numbered { version } else { 1 };
         // As with tokens, the backup may hold revoked users. A tree without any takes them, or it would be open to all.
         let is_users = space.name == access::ETCD_USERS_SPACE;
         if is_users && matches!(expect, WritePrecondition::Any) {
@@ -411,13 +416,24 @@ async fn put_keys(
                 place.key.escape_ascii()
             ));
         }
-        let expect = if is_users { WritePrecondition::Absent } else { expect };
-        puts.start_put(home, place, ((value, stay), version), expect).await?;
-        if let Some(place) = puts.flush_if_due().await? {
-            note.save_checkpoint(run, Some(place), timeout).await?;
+        let ttl = match stay {
+            BackupKeyExpiry::Forever => None,
+            BackupKeyExpiry::Until(until_ms) if until_ms <= manifest.taken_ms => continue,
+            BackupKeyExpiry::Until(until_ms) => Some(Duration::from_millis(until_ms - manifest.taken_ms)),
+            BackupKeyExpiry::Lease(ttl_ms) => Some(Duration::from_millis(ttl_ms)),
+        };
+        // A leased key stays with its current holder.
+        let keeps_existing =
+            is_users || expect == WritePrecondition::Absent || matches!(stay, BackupKeyExpiry::Lease(_));
+        let (space, key) = (home.clone(), place.key.clone());
+        puts.add_key(RestoredKey { space, key, value, ttl, keeps_existing, version_min }).await?;
+        last = Some(place);
+        if puts.is_checkpoint_due() {
+            puts.flush().await?;
+            note.save_checkpoint(run, last.take(), timeout).await?;
         }
     }
-    let last = puts.flush().await?;
+    puts.flush().await?;
     note.save_checkpoint(run, last, timeout).await?;
     Ok(keys)
 }

@@ -29,10 +29,11 @@ impl Observer for TerminalObserver {
             Stage::WriteKeys => progress_bar(None, "bytes").with_message("written"),
             Stage::CopyChunks => progress_bar(None, "bytes").with_message("of files"),
             Stage::ReadKeys(keys) => progress_bar(Some(keys), "keys").with_message("read"),
+            Stage::VerifyBytes(bytes) => progress_bar(bytes, "bytes").with_message("verified"),
             Stage::VerifyFiles => progress_bar(None, "files"),
             Stage::RestoreChunks(bytes) => progress_bar(Some(bytes), "bytes"),
             Stage::ApplyChanges(changes) => progress_bar(Some(changes), "changes"),
-            Stage::RestoreKeys(keys) => progress_bar(Some(keys), "keys"),
+            Stage::RestoreKeys(keys) => progress_bar(Some(keys), "keys").with_message("restored"),
         }))
     }
 

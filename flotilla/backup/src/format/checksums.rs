@@ -28,22 +28,23 @@ impl FileProblem {
 }
 
 impl StoredBackup {
-    /// Verifies the files' checksums one by one, yielding each file's problem, if any.
+    /// Verifies the files' checksums one by one, yielding each file's problem, if any. `on_read` counts bytes.
     ///
     /// # Errors
     /// If the checksums cannot be read.
     pub(crate) fn verify_files(
         &self,
         with_packs: bool,
+        on_read: impl Fn(u64),
     ) -> Result<impl Iterator<Item = Option<String>>, Error> {
         let verdicts =
-            self.file_verdicts(with_packs).map_err(|problem| Error::Failed(problem.to_string()))?;
+            self.file_verdicts(with_packs, on_read).map_err(|problem| Error::Failed(problem.to_string()))?;
         Ok(verdicts.map(|verdict| verdict.err().map(|problem| problem.to_string())))
     }
 
     /// Stops at the first problem.
     pub(crate) async fn verify_all_files(&self) -> Result<(), FileProblem> {
-        for verdict in self.file_verdicts(true)? {
+        for verdict in self.file_verdicts(true, drop)? {
             verdict?;
             tokio::task::yield_now().await;
         }
@@ -52,12 +53,22 @@ impl StoredBackup {
 
     /// Whether `manifest.json` is what was written.
     pub(crate) fn has_intact_manifest(&self) -> bool {
-        self.verify_files(false).is_ok_and(|mut problems| problems.next().flatten().is_none())
+        self.verify_files(false, drop).is_ok_and(|mut problems| problems.next().flatten().is_none())
+    }
+
+    /// About how much [`verify_files`](Self::verify_files) reads; `None` if a file is missing, or the folder cannot be listed.
+    pub(crate) fn bytes_to_verify(&self, with_packs: bool) -> Option<u64> {
+        self.folder.total_file_bytes(self.verified_data_files(with_packs)).ok()
+    }
+
+    fn verified_data_files(&self, with_packs: bool) -> impl Iterator<Item = &String> {
+        self.manifest.parts.iter().chain(self.manifest.pack_names().filter(move |_| with_packs))
     }
 
     fn file_verdicts(
         &self,
         with_packs: bool,
+        on_read: impl Fn(u64),
     ) -> Result<impl Iterator<Item = Result<(), FileProblem>>, FileProblem> {
         let path = self.folder.join(SUMS);
         let bytes = path.read_plain_file().map_err(|error| {
@@ -67,12 +78,12 @@ impl StoredBackup {
         let lines = text.lines().filter_map(|line| line.split_once("  "));
         let sums: HashMap<String, String> =
             lines.map(|(sum, name)| (name.to_owned(), sum.to_owned())).collect();
-        let data = self.manifest.parts.iter().chain(self.manifest.pack_names().filter(move |_| with_packs));
+        let data = self.verified_data_files(with_packs);
         let sealed = self.manifest.encryption.as_ref().map(|_| SEALED_MANIFEST);
         let names = [MANIFEST].into_iter().chain(sealed).chain(data.map(String::as_str));
         Ok(names.map(move |name| match sums.get(name) {
-            Some(sum) if name == MANIFEST => verify_file(&self.folder.join_plain(name), sum),
-            Some(sum) => verify_file(&self.folder.join(name), sum),
+            Some(sum) if name == MANIFEST => verify_file(&self.folder.join_plain(name), sum, &on_read),
+            Some(sum) => verify_file(&self.folder.join(name), sum, &on_read),
             None => Err(FileProblem::Damaged(format!(
                 "{} is damaged: it lacks the checksum of {name}",
                 path.display()
@@ -81,9 +92,9 @@ impl StoredBackup {
     }
 }
 
-fn verify_file(path: &BackupPath, sum: &str) -> Result<(), FileProblem> {
+fn verify_file(path: &BackupPath, sum: &str, on_read: &dyn Fn(u64)) -> Result<(), FileProblem> {
     let name = path.display();
-    match is_file_intact(path, sum) {
+    match is_file_intact(path, sum, on_read) {
         Ok(true) => Ok(()),
         Ok(false) => Err(FileProblem::Damaged(format!("{name} is damaged: it is not what was written"))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {

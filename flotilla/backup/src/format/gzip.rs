@@ -1,10 +1,13 @@
 //! Writes one gzip member (RFC 1952) whose blocks are compressed on other threads. Blocks that do not shrink, such as those of
 //! encrypted values, are stored as they are, which is many times faster.
+//!
+//! Reading uses zlib-rs, for speed. Writing does not: its fast level has only fixed Huffman codes, which do not shrink digits.
 
 use flate2::{Compress, Compression, Crc, FlushCompress};
 use std::collections::VecDeque;
-use std::io::{self, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::thread::{self, JoinHandle};
+use zlib_rs::{Inflate, InflateFlush, Status};
 
 /// Deflate, without a name or a time.
 const HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 255];
@@ -19,6 +22,9 @@ const SAMPLE_BYTES: usize = 16 << 10;
 
 /// How many blocks are compressed at once.
 const THREADS_MAX: usize = 4;
+
+/// zlib's way to ask for a gzip header and a window of 32 KiB.
+const GZIP_WINDOW_BITS: u8 = 16 + 15;
 
 /// See the [module](self).
 pub(crate) struct ParallelGzipWriter<W> {
@@ -100,11 +106,75 @@ fn deflate_block(block: &[u8]) -> io::Result<Vec<u8>> {
     Ok(deflated)
 }
 
+/// Reads one gzip member, and verifies its checksum at the end.
+pub(crate) struct GzipReader<R> {
+    input: R,
+    /// `None` after the end.
+    inflater: Option<Inflate>,
+}
+
+impl<R: BufRead> GzipReader<R> {
+    /// The inflater takes its fast path only with much room for output.
+    pub(crate) fn buffered(input: R) -> BufReader<Self> {
+        BufReader::with_capacity(
+            BLOCK_BYTES,
+            Self { input, inflater: Some(Inflate::new(true, GZIP_WINDOW_BITS)) },
+        )
+    }
+}
+
+impl<R: BufRead> Read for GzipReader<R> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        while let Some(inflater) = self.inflater.as_mut().filter(|_| !into.is_empty()) {
+            let (in_before, out_before) = (inflater.total_in(), inflater.total_out());
+            let status = inflater.decompress(self.input.fill_buf()?, into, InflateFlush::NoFlush).map_err(
+                |error| {
+                    io::Error::new(
+                        io::ErrorKind::InvalidData,
+                        inflater.error_message().unwrap_or(error.as_str()),
+                    )
+                },
+            )?;
+            let (consumed, produced) = (inflater.total_in() - in_before, inflater.total_out() - out_before);
+            self.input.consume(consumed as usize);
+            if status == Status::StreamEnd {
+                self.inflater = None;
+            } else if consumed == 0 && produced == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            if produced > 0 {
+                return Ok(produced as usize);
+            }
+        }
+        Ok(0)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use rand::Rng;
-    use std::io::Read;
+
+    fn read_member(file: &[u8], piece_bytes: usize) -> io::Result<Vec<u8>> {
+        let mut output = Vec::new();
+        GzipReader::buffered(BufReader::with_capacity(piece_bytes, file)).read_to_end(&mut output)?;
+        Ok(output)
+    }
+
+    /// A member that is cut anywhere fails, and one with a changed byte never yields other contents.
+    #[test]
+    fn damage_is_detected() {
+        let (text, mut writer) = (b"some text ".repeat(100), ParallelGzipWriter::new(Vec::new()).unwrap());
+        writer.write_all(&text).unwrap();
+        let file = writer.finish().unwrap();
+        assert_eq!(read_member(&file, 1).unwrap(), text);
+        for at in 0..file.len() {
+            let mut changed = file.clone();
+            changed[at] ^= 1;
+            assert!(read_member(&file[..at], 7).is_err(), "{at}");
+            assert!(read_member(&changed, 7).ok().is_none_or(|read| read == text), "{at}");
+        }
+    }
 
     /// A reader of single members, as earlier releases have, gets back any mix of text and noise, and text shrinks.
     #[test]
@@ -121,6 +191,7 @@ mod tests {
             let mut writer = ParallelGzipWriter::new(Vec::new()).unwrap();
             writer.write_all(input).unwrap();
             let (file, mut output) = (writer.finish().unwrap(), Vec::new());
+            assert!(read_member(&file, 64 << 10).unwrap() == input);
             flate2::read::GzDecoder::new(&file[..]).read_to_end(&mut output).unwrap();
             assert!(
                 output == input && (input != text || file.len() < text.len() / 10),

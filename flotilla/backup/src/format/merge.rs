@@ -18,6 +18,24 @@ pub(crate) trait SortedEntrySource {
     fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<Self::Held>>, Error>;
 }
 
+/// Shows each entry to `inspect` on its way.
+pub(crate) struct InspectedEntries<'a, E: SortedEntrySource> {
+    pub(crate) entries: E,
+    pub(crate) inspect: &'a mut dyn FnMut(&BackupEntryOrTombstone<E::Held>),
+}
+
+impl<E: SortedEntrySource> SortedEntrySource for InspectedEntries<'_, E> {
+    type Held = E::Held;
+
+    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<E::Held>>, Error> {
+        let entry = self.entries.next()?;
+        if let Some(entry) = &entry {
+            (self.inspect)(entry);
+        }
+        Ok(entry)
+    }
+}
+
 /// A k-way merge of sorted runs.
 pub(crate) struct EntryMerger<R: SortedEntrySource> {
     /// The latest first.

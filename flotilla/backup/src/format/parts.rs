@@ -6,14 +6,13 @@
 //!
 //! Sort keys must be strictly increasing: merging relies on it.
 
-use super::gzip::ParallelGzipWriter;
+use super::gzip::{GzipReader, ParallelGzipWriter};
 use super::merge::SortedEntrySource;
 use crate::error::Error;
 use crate::store::path::BackupPath;
 use crate::store::stream::{BackupFileReader, ChecksumWriter};
-use flate2::bufread::GzDecoder;
 use key_files::backup_entry::{BackupEntryOrTombstone, EntrySortKey, KeyOrSequenceValue};
-use std::io::{self, Read, Write};
+use std::io::{self, BufReader, Read, Write};
 
 /// The header of each part; its last digit is the format version.
 const MAGIC: &[u8; 18] = b"flotilla backup 1\n";
@@ -110,7 +109,7 @@ impl BackupPartWriter {
 pub(crate) struct BackupPartReader {
     /// The remaining files, in reverse order.
     files: Vec<BackupPath>,
-    open: Option<(BackupPath, GzDecoder<BackupFileReader>)>,
+    open: Option<(BackupPath, BufReader<GzipReader<BackupFileReader>>)>,
     last: Option<EntrySortKey>,
 }
 
@@ -126,9 +125,9 @@ pub(crate) fn corruption_error(path: &BackupPath, why: impl std::fmt::Display) -
     Error::Failed(format!("{} is damaged: {why}", path.display()))
 }
 
-fn open_part(path: &BackupPath) -> Result<GzDecoder<BackupFileReader>, Error> {
+fn open_part(path: &BackupPath) -> Result<BufReader<GzipReader<BackupFileReader>>, Error> {
     let file = BackupFileReader::open(path).map_err(|error| path.io_failure("read", error))?;
-    let mut file = GzDecoder::new(file);
+    let mut file = GzipReader::buffered(file);
     let mut head = [0; MAGIC.len()];
     file.read_exact(&mut head).map_err(|error| corruption_error(path, error))?;
     match head == *MAGIC {

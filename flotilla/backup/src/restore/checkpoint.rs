@@ -26,6 +26,9 @@ const KEY: &str = "note";
 /// The key of the id of the [`RestoreOwnershipClaim`] that may write.
 const RUN: &str = "run";
 
+/// The prefix of the [fences](RestoreOwnershipClaim::create_fence).
+const FENCE_PREFIX: &str = "fence/";
+
 /// The key of [`PreRestoreState`], as JSON.
 const BEFORE: &str = "before";
 
@@ -202,15 +205,26 @@ impl RestoreOwnershipClaim {
         Ok(())
     }
 
-    /// Takes over the restore; the previous run fails at its next checkpoint.
+    /// Takes over the restore; the previous run fails at its next write.
     ///
     /// # Errors
     /// If another run took over first.
     pub(super) async fn take_over_restore(&mut self) -> Result<(), Error> {
         let number = Bytes::from(format!("{:016x}", random_u64()));
         check_not_superseded(self.fenced_transaction().put(RUN, &number).commit().await)?;
-        self.number = Some(number);
-        Ok(())
+        match self.number.replace(number) {
+            Some(_) => self.delete_prefix(&self.client, FENCE_PREFIX.into()).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Creates a key in the shard of `tag` that exists until another run has taken over. A transaction in that shard's group can
+    /// require it without a two-phase commit.
+    pub(super) async fn create_fence(&self, tag: &[u8]) -> Result<Vec<u8>, Error> {
+        let number = self.number.as_deref().unwrap_or_default();
+        let fence = format!("{FENCE_PREFIX}{{{}}}{}", tag.escape_ascii(), number.escape_ascii());
+        self.fenced_put(&fence, b"").await?;
+        Ok(fence.into_bytes())
     }
 
     async fn fenced_put(&self, key: &str, value: &[u8]) -> Result<(), Error> {
@@ -373,11 +387,15 @@ impl<'a> CountedWriter<'a> {
 fn check_not_superseded(change: Result<TransactionCommitResult, client::Error>) -> Result<(), Error> {
     match change {
         Ok(TransactionCommitResult { held: true, .. }) => Ok(()),
-        Ok(_) | Err(client::Error::Rejected { code: Code::UnknownSpace, .. }) => Err(Error::Failed(
-            "another `flotilla restore` has gone on with this restore, or brought it to its end".to_owned(),
-        )),
+        Ok(_) | Err(client::Error::Rejected { code: Code::UnknownSpace, .. }) => Err(superseded_error()),
         Err(error) => Err(error.into()),
     }
+}
+
+pub(super) fn superseded_error() -> Error {
+    Error::Failed(
+        "another `flotilla restore` has gone on with this restore, or brought it to its end".to_owned(),
+    )
 }
 
 impl RestoreCheckpoint {

@@ -6,14 +6,17 @@ use super::tree_plan::TreeLoadPlan;
 use crate::automation::rules::RestoredRules;
 use crate::automation::tokens::{BackupTokens, needs_scopes_level};
 use crate::error::Error;
+use crate::format::excerpt::ChainExcerpt;
 use crate::format::inventory::BackupInventory;
 use crate::format::manifest::{StoredBackup, merge_chain};
+use crate::format::merge::InspectedEntries;
 use crate::format::stored_files::StoredFiles;
 use crate::kinds::{blob_owners, find_space_id, is_bulk_space, names_blobs, new_restore_plans};
 use crate::node_keys::NodeKeyFilter;
-use crate::observer::Observer;
+use crate::observer::{Observer, Stage};
 use client::Client;
 use common::btree::CollectBTree;
+use key_files::backup_entry::{BackupEntryOrTombstone, KeyOrSequenceValue};
 use kvserver::service::SpaceJson;
 use proto::{Code, FormatLevel};
 use service_host::{RestoreGap, RestorePlan, RestoreStage, RestoreTarget, SETTINGS_RETENTION, chunks};
@@ -39,10 +42,35 @@ pub(super) struct RestoredSpace {
     plans: Vec<usize>,
 }
 
+/// The entries of the restored spaces that have steps of their own.
+#[derive(Default)]
+pub(super) struct RestoreExcerpts {
+    pub(super) sequences: ChainExcerpt,
+    pub(super) staged: ChainExcerpt,
+    pub(super) trees: ChainExcerpt,
+}
+
+impl RestoreExcerpts {
+    fn collect(
+        &mut self,
+        spaces: &BTreeMap<u32, RestoredSpace>,
+        entry: &BackupEntryOrTombstone<KeyOrSequenceValue>,
+    ) {
+        let (Some(space), Some(held)) = (spaces.get(&entry.place.space), &entry.held) else { return };
+        match (held, space.handling) {
+            (KeyOrSequenceValue::Sequence(_), _) => self.sequences.add_entry(entry),
+            (_, SpaceHandling::Staged) => self.staged.add_entry(entry),
+            (_, SpaceHandling::Trees) => self.trees.add_entry(entry),
+            (_, SpaceHandling::Separate | SpaceHandling::Ordinary) => {}
+        }
+    }
+}
+
 /// See the module.
 pub(super) struct RestoreContents {
     /// By their ids in the backup.
     pub(super) spaces: BTreeMap<u32, RestoredSpace>,
+    pub(super) excerpts: RestoreExcerpts,
     /// The stages that have keys.
     pub(super) stages: BTreeSet<RestoreStage>,
     /// `None` unless a space that names blobs has keys.
@@ -87,7 +115,9 @@ impl RestoreContents {
         let (mut stages, mut has_files, mut needs_empty_bulk_spaces) = (BTreeSet::new(), false, false);
         let (mut rules, mut tokens) = (RestoredRules::new(), BackupTokens::default());
         let (mut scoped_spaces, mut tree_plan) = (BTreeSet::new(), TreeLoadPlan::default());
+        let progress = observer.begin_stage(Stage::ReadKeys(manifest.keys));
         let visit = |space: &SpaceJson, key: &[u8], value: &[u8]| {
+            progress.advance(1);
             let restored = spaces.get(&space.id);
             let name = restored.map_or(&space.name, |it| &it.name);
             plans.iter_mut().for_each(|plan| plan.collect(name, restored.is_some(), key, value));
@@ -109,8 +139,12 @@ impl RestoreContents {
                 rules.add(&SETTINGS_RETENTION, kind.name());
             }
         };
-        let mut inventory =
-            BackupInventory::read(&manifest.spaces, merge_chain(chain)?, &*observer, visit).await?;
+        let mut excerpts = RestoreExcerpts::default();
+        let mut inspect =
+            |entry: &BackupEntryOrTombstone<KeyOrSequenceValue>| excerpts.collect(&spaces, entry);
+        let entries = InspectedEntries { entries: merge_chain(chain)?, inspect: &mut inspect };
+        let mut inventory = BackupInventory::read(&manifest.spaces, entries, &*observer, visit).await?;
+        drop(progress);
         let moment = BackupMoment::new(manifest.taken_ms, inventory.clock.as_deref());
         let (sealed_signing_key, mut files) = (inventory.sealed_signing_key.take(), None);
         if has_files {
@@ -124,6 +158,7 @@ impl RestoreContents {
         }
         Ok(Self {
             spaces,
+            excerpts,
             stages,
             files,
             needs_empty_bulk_spaces,

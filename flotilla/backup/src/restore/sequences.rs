@@ -2,9 +2,12 @@
 //!
 //! This must precede restoring keys: otherwise a client could take the number of a key that is yet to be restored.
 
+use super::contents::RestoreContents;
 use crate::error::Error;
+use crate::format::excerpt::ExcerptReader;
 use crate::format::manifest::{StoredBackup, merge_chain};
 use crate::format::merge::SortedEntrySource;
+use crate::observer::Stage;
 use client::{Client, Code};
 use common::btree::CollectBTree;
 use futures_util::StreamExt;
@@ -22,7 +25,7 @@ const IN_FLIGHT_MAX: usize = 100;
 /// # Errors
 /// If reading the backup or writing to the cluster fails.
 pub(super) async fn raise_sequences(
-    chain: &[StoredBackup],
+    (chain, contents): (&[StoredBackup], &RestoreContents),
     client: &Client,
     spaces: &[&SpaceJson],
 ) -> Result<(), Error> {
@@ -31,7 +34,16 @@ pub(super) async fn raise_sequences(
     }
     let homes: BTreeMap<u32, Client> =
         spaces.iter().map(|space| (space.id, client.space(&space.name))).collect_map();
-    raise_placed_sequences(chain, &|space, name| Some((homes.get(&space)?.clone(), name.to_vec()))).await
+    let sequences = &contents.excerpts.sequences;
+    let progress = contents.observer.begin_stage(Stage::ApplyChanges(sequences.entry_count));
+    let placement = |space: u32, name: &[u8]| {
+        progress.advance(1);
+        Some((homes.get(&space)?.clone(), name.to_vec()))
+    };
+    match sequences.read_from_memory() {
+        Some(entries) => raise_sequences_among(entries, &placement).await,
+        None => raise_placed_sequences(chain, &placement).await,
+    }
 }
 
 /// From a sequence's space and name in the backup to those in the cluster; `None` leaves it out.
@@ -43,7 +55,14 @@ pub(super) async fn raise_placed_sequences(
     placement: SequencePlacement<'_>,
 ) -> Result<(), Error> {
     let ends = chain.iter().map(parts_with_sequences).collect::<Result<Vec<_>, _>>()?;
-    let (mut entries, mut raising) = (merge_chain(&ends)?, FuturesUnordered::new());
+    raise_sequences_among(ExcerptReader::Chain(merge_chain(&ends)?), placement).await
+}
+
+async fn raise_sequences_among(
+    mut entries: ExcerptReader<'_>,
+    placement: SequencePlacement<'_>,
+) -> Result<(), Error> {
+    let mut raising = FuturesUnordered::new();
     while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
         consume_budget().await;
         let Some(KeyOrSequenceValue::Sequence(last)) = held else { continue };

@@ -6,9 +6,10 @@
 use super::checkpoint::{CountedWriter, FencedPut, RestoreCounter, RestoreOwnershipClaim};
 use super::contents::{RestoreContents, SpaceHandling};
 use crate::error::Error;
-use crate::format::manifest::{StoredBackup, merge_chain};
+use crate::format::manifest::StoredBackup;
 use crate::format::merge::SortedEntrySource;
 use crate::kinds::names_blobs;
+use crate::observer::Stage;
 use client::WritePrecondition;
 use key_files::backup_entry::{BackupEntryOrTombstone, BackupKeyExpiry, KeyOrSequenceValue};
 use service_host::{RestoreGap, RestoreStage};
@@ -26,9 +27,10 @@ pub(super) async fn restore_stages(
     {
         run.save_count(RestoreCounter::Stage(RestoreStage::Dormant), 0).await?;
     }
+    let progress = contents.observer.begin_stage(Stage::RestoreKeys(contents.excerpts.staged.entry_count));
     for &stage in &contents.stages {
         let mut writer = CountedWriter::resume(run, RestoreCounter::Stage(stage)).await?;
-        let mut entries = merge_chain(chain)?;
+        let mut entries = contents.excerpts.staged.read_entries(chain)?;
         while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
             consume_budget().await;
             let (Some(space), Some(KeyOrSequenceValue::Key { value, stay, .. })) =
@@ -47,6 +49,7 @@ pub(super) async fn restore_stages(
             {
                 continue;
             }
+            progress.advance(1);
             let keeps_existing = stage != RestoreStage::Dormant
                 && (names_blobs(&space.name)
                     || expect == WritePrecondition::Absent

@@ -6,9 +6,10 @@
 use super::checkpoint::{RestoreCounter, RestoreOwnershipClaim};
 use super::contents::RestoreContents;
 use crate::error::Error;
-use crate::format::manifest::{StoredBackup, merge_chain};
+use crate::format::manifest::StoredBackup;
 use crate::format::merge::SortedEntrySource;
 use crate::format::tree_history::TreeHistoryFilter;
+use crate::observer::Stage;
 use bytes::Bytes;
 use client::Client;
 use client::tree::{Tree, TreeError, TreeLoader, TreeRefusal};
@@ -32,7 +33,8 @@ pub(super) async fn restore_trees(
     run: &RestoreOwnershipClaim,
 ) -> Result<(), Error> {
     let Some(space) = contents.tree_space() else { return Ok(()) };
-    let (mut entries, mut current) = (merge_chain(chain)?, None::<TreeRestore>);
+    let (mut entries, mut current) = (contents.excerpts.trees.read_entries(chain)?, None::<TreeRestore>);
+    let progress = contents.observer.begin_stage(Stage::RestoreKeys(contents.excerpts.trees.entry_count));
     // Backups of earlier releases have the history.
     let mut history = TreeHistoryFilter::default();
     while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
@@ -40,6 +42,7 @@ pub(super) async fn restore_trees(
         let Some(KeyOrSequenceValue::Key { value, .. }) = held.filter(|_| place.space == space) else {
             continue;
         };
+        progress.advance(1);
         if !contents.tree_plan.includes(&place.key) || history.is_history(&place.key) {
             continue;
         }

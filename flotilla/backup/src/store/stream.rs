@@ -3,6 +3,7 @@
 use super::encryption::{FileCipher, SEALED_SEGMENT_BYTES, SEGMENT_BYTES};
 use super::path::BackupPath;
 use super::s3::{S3Bucket, S3Upload};
+use aws_lc_rs::digest;
 use bytes::{Buf, Bytes};
 use common::hex;
 use sha2::{Digest, Sha256};
@@ -200,17 +201,21 @@ pub(crate) fn write_file(path: &BackupPath, bytes: &[u8]) -> io::Result<String> 
 }
 
 /// Whether the file is what was written. With a key it must decrypt, since anybody can compute a new `sha256`.
-pub(crate) fn is_file_intact(path: &BackupPath, sha256: &str) -> io::Result<bool> {
-    let (mut file, mut sum) = (BackupFileReader::open(path)?, path.key.is_none().then(Sha256::new));
+/// `on_read` gets the length of each piece.
+pub(crate) fn is_file_intact(path: &BackupPath, sha256: &str, on_read: &dyn Fn(u64)) -> io::Result<bool> {
+    let mut file = BackupFileReader::open(path)?;
+    // Faster than `sha2` on processors without SHA instructions.
+    let mut sum = path.key.is_none().then(|| digest::Context::new(&digest::SHA256));
     loop {
         let bytes = match file.fill_buf() {
-            Ok([]) => return Ok(sum.is_none_or(|sum| hex::encode(&sum.finalize()) == sha256)),
+            Ok([]) => return Ok(sum.is_none_or(|sum| hex::encode(sum.finish().as_ref()) == sha256)),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => return Ok(false),
             read => read?,
         };
         sum.iter_mut().for_each(|sum| sum.update(bytes));
         let count = bytes.len();
         file.consume(count);
+        on_read(count as u64);
     }
 }
 
@@ -233,7 +238,7 @@ mod tests {
                 encrypted(&folder).join(format!("e{length}")),
                 BackupPath::from(folder.path()).join(length.to_string()),
             ] {
-                assert!(is_file_intact(&path, &write_file(&path, &bytes).unwrap()).unwrap());
+                assert!(is_file_intact(&path, &write_file(&path, &bytes).unwrap(), &drop).unwrap());
                 for skipped in [0, length / 2, length] {
                     let (mut file, mut rest) = (BackupFileReader::open(&path).unwrap(), Vec::new());
                     file.fill_buf().unwrap();
@@ -255,7 +260,7 @@ mod tests {
         let good = std::fs::read(&path.address).unwrap();
         let is_accepted = |path: &BackupPath, bytes: &[u8]| {
             std::fs::write(&path.address, bytes).unwrap();
-            is_file_intact(path, &hex::encode(&Sha256::digest(bytes))).unwrap()
+            is_file_intact(path, &hex::encode(&Sha256::digest(bytes)), &drop).unwrap()
         };
         for at in [0, 1, 16, size - 1, size, size + 16, 2 * size, good.len() - 1] {
             let mut flipped = good.clone();

@@ -69,8 +69,11 @@ pub(super) async fn verify_chunks(
     backup: &BackupView,
     observer: &dyn Observer,
 ) -> Result<(), Error> {
-    let progress = observer.begin_stage(Stage::VerifyFiles);
-    for dataset in comparison.datasets.iter().filter(|dataset| has_blobs(&dataset.pair)) {
+    let datasets = comparison.datasets.iter().filter(|dataset| has_blobs(&dataset.pair));
+    let total =
+        datasets.clone().map(|dataset| dataset.counts.created.bytes + dataset.counts.changed.bytes).sum();
+    let progress = observer.begin_stage(Stage::VerifyBytes(Some(total)));
+    for dataset in datasets {
         let mut changes = dataset.read_changes();
         while let Some(change) = changes.try_next().await? {
             let Some(item) = change.wanted else { continue };
@@ -81,7 +84,7 @@ pub(super) async fn verify_chunks(
                     dataset.pair
                 ))
             })?;
-            progress.advance(1);
+            progress.advance(item.bytes);
         }
     }
     Ok(())
