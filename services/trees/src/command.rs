@@ -1,6 +1,7 @@
 //! `flotilla tree`.
 
 use crate::json::TreeSummary;
+use crate::rewind::{RewindArgs, rewind_tree};
 use axum::http::Method;
 use client::Client;
 use serde_json::{Value, json};
@@ -37,6 +38,11 @@ enum TreeAction {
         #[arg(long, value_name = "TIME", value_parser = parse_retention_ms)]
         retention: u64,
     },
+    /// Put a tree's keys back as they were at a revision of its history
+    #[command(
+        after_long_help = "Example:\n  flotilla tree rewind etcd --to 1041 --prefix /config/ --dry-run"
+    )]
+    Rewind(RewindArgs),
     /// Delete a tree with its keys, leases and history
     #[command(visible_alias = "rm", after_long_help = "Example:\n  flotilla tree delete etcd --yes")]
     Delete {
@@ -62,6 +68,7 @@ pub(crate) async fn run(TreeArgs { action, flags }: TreeArgs) -> Result<(), Fail
                     .await?;
             vec![serde_json::from_value(tree).map_err(Failure::from_error)?]
         }
+        TreeAction::Rewind(args) => return rewind_tree(&client, args, flags.output).await,
         TreeAction::Delete { name, .. } => {
             change_tree(&client, Method::DELETE, &name, String::new()).await?;
             return Ok(flags

@@ -1,10 +1,11 @@
-//! Reads [trees](client::tree) and their history through HTTP and the console, and lists, configures and deletes them.
+//! Reads [trees](client::tree) and their history through HTTP and the console, and lists, configures, rewinds and deletes them.
 
 mod command;
 mod etcd_users;
 mod json;
 mod listing;
 mod page;
+mod rewind;
 mod routes;
 
 use service_cli::{CliCommand, CommandHelpGroup};

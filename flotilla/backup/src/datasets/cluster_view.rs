@@ -123,6 +123,15 @@ impl DataView for ClusterView {
         )
     }
 
+    fn first_key_from<'a>(&'a self, space: &'a str, start: &'a [u8]) -> DataFuture<'a, Option<Vec<u8>>> {
+        Box::pin(async move {
+            let mut range = Range::prefix(b"");
+            range.start = Bytes::copy_from_slice(start);
+            let first = missing_space_as_empty(self.client.space(space).scan(range).collect(1).await);
+            first.map(|records| records.first().map(|it| it.key.to_vec())).map_err(IntoError::into_error)
+        })
+    }
+
     fn read_chunk(&self, blob: Blob, number: u32) -> DataFuture<'_, Bytes> {
         Box::pin(async move {
             let failure = |code, why: &str| {

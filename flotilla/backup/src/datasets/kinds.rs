@@ -18,6 +18,8 @@ pub(crate) fn dataset_kinds() -> Vec<Rc<dyn DatasetKind>> {
     let declared = services.iter().flat_map(|service| service.dataset_kinds_among(&services));
     let mut kinds: Vec<Rc<dyn DatasetKind>> =
         declared.filter(|kind| names.insert(kind.name())).map(Rc::from).collect();
+    // Trees belong to the state machine, so every build has them.
+    kinds.push(Rc::new(tree_restore::TreeDatasetKind));
     kinds.push(Rc::new(SpaceKind::new(kinds.clone())));
     kinds
 }

@@ -9,7 +9,7 @@ use super::single;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use client::{Client, FailureOutcome, Page, PrefixDeletionError, Range};
 use serde_json::json;
-use service_cli::output::{OutputFormat, write_stderr};
+use service_cli::output::OutputFormat;
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::{Failure, ShutdownSignal};
 use std::ffi::OsString;
@@ -143,16 +143,11 @@ pub(crate) fn require_terminal(what: impl std::fmt::Display) -> Result<(), Failu
 
 /// Asks for confirmation on the terminal.
 pub(crate) async fn ask_confirmation(question: String) -> Result<(), Failure> {
-    let prompt_task = common::task::spawn_blocking(move || {
-        write_stderr(&question)?;
-        let mut answer = String::new();
-        std::io::stdin().read_line(&mut answer).map(|_| answer)
-    });
-    let answer = prompt_task.await.map_err(std::io::Error::other).and_then(|answer| answer);
-    let answer = answer.map_err(|error| Failure::Failed(format!("cannot ask: {error}")))?;
-    match answer.trim().to_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Failure::Failed("nothing was removed".into())),
+    let answer = common::task::spawn_blocking(move || service_cli::terminal::ask_yes_or_no(&question));
+    if answer.await.map_err(Failure::from_error)?? {
+        Ok(())
+    } else {
+        Err(Failure::Failed("nothing was removed".into()))
     }
 }
 

@@ -150,6 +150,18 @@ impl<'a> TreeRoot<'a> {
         Some((decode_position(*position), key))
     }
 
+    /// What the records of all versions of the keys with this prefix begin with.
+    #[doc(hidden)]
+    pub fn versions_of_prefix(self, prefix: &[u8]) -> Vec<u8> {
+        self.escape(prefix, 0)
+    }
+
+    /// The same for one key.
+    #[doc(hidden)]
+    pub fn versions_of_key(self, key: &[u8]) -> Vec<u8> {
+        [&self.escape(key, 0)[..], &KEY_END].concat()
+    }
+
     /// The versions of `key` up to `at` begin here.
     pub(crate) fn version_bound(self, key: &[u8], at: HistoryPosition) -> Vec<u8> {
         with_position(self.escape(key, 0), at)

@@ -15,6 +15,7 @@
 use crate::restore_plan::RestoreTarget;
 use bytes::Bytes;
 use chunks::Blob;
+use futures_util::TryStreamExt;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::LocalBoxStream;
 use proto::Error;
@@ -85,6 +86,13 @@ pub trait DataView {
 
     /// The keys that begin with `prefix`, in order. That of a cluster is no snapshot.
     fn scan<'a>(&'a self, space: &str, prefix: &[u8]) -> DataStream<'a, ViewRecord>;
+
+    /// The first key that is not before `start`. A view for which a scan is costly seeks it.
+    fn first_key_from<'a>(&'a self, space: &'a str, start: &'a [u8]) -> DataFuture<'a, Option<Vec<u8>>> {
+        let keys = self.scan(space, b"").map_ok(|record| record.key);
+        let mut later = keys.try_filter(move |key| std::future::ready(key.as_slice() >= start));
+        Box::pin(async move { later.try_next().await })
+    }
 
     /// One verified chunk of a blob.
     fn read_chunk(&self, blob: Blob, number: u32) -> DataFuture<'_, Bytes>;

@@ -61,6 +61,10 @@ impl DatasetWriter for PartWriter<'_> {
         &self.target
     }
 
+    fn check_ownership(&self) -> DataFuture<'_, ()> {
+        Box::pin(self.run.check_ownership().map_err(Error::into_data_error))
+    }
+
     fn ensure_space<'a>(&'a self, name: &'a str, source: &'a str) -> DataFuture<'a, ()> {
         Box::pin(self.create_if_missing(name, source).map_err(Error::into_data_error))
     }

@@ -1,0 +1,227 @@
+//! Trees as datasets: their keys or znodes, and their retention as the item `settings`.
+
+use crate::item::{TreeItem, TreeModel, is_left_alone, refusal};
+use crate::stored_tree::StoredTree;
+use crate::writer::{RestoreSource, RestoreWriter};
+use bytes::Bytes;
+use client::tree::{Tree, TreeCommand, TreeError, TreeRefusal};
+use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
+use proto::{Code, Error, IntoError};
+use service_host::dataset::{
+    DataFuture, DataStream, DataView, DatasetKind, DatasetRestore, DatasetWriter, Item, ItemChange,
+    ItemClass, ItemFilter, Selection,
+};
+use sha2::{Digest, Sha256};
+use trees::SPACE;
+use trees::layout::{RootRecord, TreeRoot};
+
+/// The kind `tree`.
+#[derive(Clone, Copy, Debug)]
+pub struct TreeDatasetKind;
+
+/// A backup's tree under the names of the destination.
+struct BackupSource<'a> {
+    tree: StoredTree<'a>,
+    source: &'a ItemFilter,
+    destination: &'a ItemFilter,
+}
+
+impl DatasetKind for TreeDatasetKind {
+    fn name(&self) -> &'static str {
+        "tree"
+    }
+
+    fn owns_space(&self, space: &str) -> bool {
+        space == SPACE
+    }
+
+    fn needs_key(&self, selection: Option<&Selection>, space: &str, key: &[u8]) -> bool {
+        let Some((root, rest)) = TreeRoot::split(key).filter(|_| space == SPACE) else { return false };
+        rest.is_empty()
+            || (selection.is_none_or(|it| it.dataset == root.name()) && root.parse_change(key).is_none())
+    }
+
+    fn list_datasets<'a>(&'a self, view: &'a dyn DataView) -> DataFuture<'a, Vec<String>> {
+        Box::pin(async move {
+            let (mut names, mut start) = (Vec::new(), Vec::new());
+            while let Some(key) = view.first_key_from(SPACE, &start).await?
+                && let Some((root, _)) = TreeRoot::split(&key)
+            {
+                names.push(root.name().to_owned());
+                start = root.end();
+            }
+            Ok(names)
+        })
+    }
+
+    fn list_items<'a>(&'a self, view: &'a dyn DataView, selection: &'a Selection) -> DataStream<'a, Item> {
+        Box::pin(list_tree(view, selection).try_flatten_stream())
+    }
+
+    fn read_item<'a>(
+        &'a self,
+        view: &'a dyn DataView,
+        dataset: &'a str,
+        item: &'a Item,
+    ) -> DataStream<'a, Bytes> {
+        Box::pin(stream::once(async move {
+            if item.class == ItemClass::Metadata {
+                return Ok(Bytes::from(item.summary.clone()));
+            }
+            read_listed(StoredTree::open(view, dataset).await?, item).await.map(|item| item.value)
+        }))
+    }
+
+    fn is_left_alone(&self, change: &ItemChange) -> bool {
+        is_left_alone(change.wanted.as_ref(), change.current.as_ref())
+    }
+
+    fn check_restore<'a>(&'a self, restore: &'a DatasetRestore<'a>) -> DataFuture<'a, Vec<String>> {
+        Box::pin(check_tree_restore(restore).map_ok(|()| Vec::new()))
+    }
+
+    fn restore<'a>(
+        &'a self,
+        restore: &'a DatasetRestore<'a>,
+        writer: &'a dyn DatasetWriter,
+    ) -> DataFuture<'a, ()> {
+        Box::pin(restore_tree(restore, writer))
+    }
+}
+
+impl RestoreSource for BackupSource<'_> {
+    fn read_wanted<'a>(&'a self, name: &'a [u8]) -> DataFuture<'a, Option<TreeItem>> {
+        let (from, to) = (self.source.prefix(), self.destination.prefix());
+        let name = match (name.strip_prefix(to), from.strip_suffix(b"/")) {
+            (Some(rest), _) if self.tree.model.selects(self.destination, name) => [from, rest].concat(),
+            // The new parent of a subtree needs the sequence number of the old one.
+            (_, Some(parent @ [_, ..])) if to.strip_suffix(b"/") == Some(name) => parent.to_vec(),
+            _ => name.to_vec(),
+        };
+        Box::pin(async move { self.tree.read_item(&name).await })
+    }
+}
+
+async fn list_tree<'a>(
+    view: &'a dyn DataView,
+    selection: &'a Selection,
+) -> Result<DataStream<'a, Item>, Error> {
+    let tree = StoredTree::open(view, &selection.dataset).await?;
+    let Some(root) = tree.root_record else { return Ok(Box::pin(stream::empty())) };
+    let settings = (selection.items == ItemFilter::All).then(|| Ok(describe_settings(root)));
+    Ok(Box::pin(stream::iter(settings).chain(tree.list_contents(&selection.items).await?)))
+}
+
+fn describe_settings(root: RootRecord) -> Item {
+    let summary = match root.retention_ms {
+        _ if !root.is_complete => "incomplete: being imported, restored or deleted".to_owned(),
+        0 => "retention forever".to_owned(),
+        retention_ms => format!("retention {}s", retention_ms as f64 / 1e3),
+    };
+    let digest = Sha256::digest(&summary).into();
+    Item { class: ItemClass::Metadata, name: b"settings".to_vec(), summary, digest, ..Item::default() }
+}
+
+async fn read_listed(tree: StoredTree<'_>, item: &Item) -> Result<TreeItem, Error> {
+    let missing = || Error::new(Code::NotFound, format!("the tree has no item {}", item.name.escape_ascii()));
+    tree.read_item(&item.name).await?.ok_or_else(missing)
+}
+
+/// The backup's tree, and the cluster's. If the backup lacks its tree, that has the model of the other.
+async fn open_both<'a>(restore: &DatasetRestore<'a>) -> Result<[StoredTree<'a>; 2], Error> {
+    let mut wanted = StoredTree::open(restore.backup, &restore.source.dataset).await?;
+    let current = StoredTree::open(restore.cluster, &restore.destination.dataset).await?;
+    if wanted.root_record.is_none() {
+        wanted.model = current.model;
+    }
+    Ok([wanted, current])
+}
+
+async fn check_tree_restore(restore: &DatasetRestore<'_>) -> Result<(), Error> {
+    let (from, to) = (restore.source, restore.destination);
+    let refuse = |why: &str| Err(refusal(format!("cannot restore the tree {}: {why}", to.dataset)));
+    let [wanted, current] = open_both(restore).await?;
+    if wanted.root_record.is_some_and(|root| !root.is_complete) {
+        return refuse("the backup was taken while it was imported or deleted");
+    }
+    let (keys, write_blocks) =
+        match restore.client.tree(&to.dataset).map_err(IntoError::into_error)?.state().await {
+            Ok(state) if state.check_serving().is_err() => {
+                return refuse("it is being imported, restored or deleted");
+            }
+            Ok(state) => (state.keys, state.write_blocks),
+            Err(TreeError::Refused(TreeRefusal::NoTree)) => (0, 0),
+            Err(error) => return Err(error.into_error()),
+        };
+    if wanted.model != current.model && (keys > 0 || current.model == TreeModel::Znodes) {
+        return refuse("one tree has znodes, and the other plain keys");
+    }
+    if wanted.model == TreeModel::Znodes
+        && from.items.prefix().ends_with(b"/") != to.items.prefix().ends_with(b"/")
+    {
+        return refuse("either both paths must end with /, or neither");
+    }
+    let mut changes = restore.changes.read_changes();
+    while let Some(change) = changes.try_next().await? {
+        if change.wanted.is_some_and(|item| item.class == ItemClass::Contents) {
+            wanted.model.check_name(&change.name)?;
+            if write_blocks > 0 {
+                return refuse("an alarm blocks writes to it; `etcdctl alarm disarm` ends that");
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn restore_tree(restore: &DatasetRestore<'_>, run: &dyn DatasetWriter) -> Result<(), Error> {
+    let [wanted, current] = open_both(restore).await?;
+    if wanted.root_record.or(current.root_record).is_none() {
+        return Ok(());
+    }
+    run.ensure_space(SPACE, SPACE).await?;
+    let tree = run.target().client.tree(&restore.destination.dataset).map_err(IntoError::into_error)?;
+    let source =
+        BackupSource { tree: wanted, source: &restore.source.items, destination: &restore.destination.items };
+    let mut writer = RestoreWriter::new(&tree, wanted.model, source.destination, &source);
+    writer.begin(None).await.map_err(IntoError::into_error)?;
+    // A run that takes over after this check also begins after this one, and so fences it in the tree.
+    run.check_ownership().await?;
+    let (mut changes, mut has_other_settings) = (restore.changes.read_changes(), false);
+    while let Some(change) = changes.try_next().await? {
+        match (&change.wanted, &change.current) {
+            (Some(item), _) | (_, Some(item)) if item.class == ItemClass::Metadata => {
+                has_other_settings = true
+            }
+            (Some(item), _) => {
+                writer.write_item(&change.name, Some(read_listed(wanted, item).await?)).await?
+            }
+            (None, _) => writer.write_item(&change.name, None).await?,
+        }
+        run.count_applied(&change);
+    }
+    let (_, warnings) = writer.finish().await?;
+    warnings.iter().for_each(|warning| run.warn(warning));
+    if has_other_settings {
+        restore_settings(&tree, wanted.root_record, run).await.map_err(IntoError::into_error)?;
+    }
+    Ok(())
+}
+
+/// Deletes a tree that the backup lacks, unless clients have leases or sessions there.
+async fn restore_settings(
+    tree: &Tree,
+    wanted: Option<RootRecord>,
+    run: &dyn DatasetWriter,
+) -> Result<(), TreeError> {
+    if let Some(root) = wanted {
+        tree.execute(&TreeCommand::SetRetention(root.retention_ms)).await?;
+    } else if tree.state().await?.leases > 0 {
+        run.warn(&format!(
+            "the tree {} is emptied but not deleted, because it has live leases or sessions",
+            tree.name()
+        ));
+    } else {
+        tree.execute(&TreeCommand::Delete).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,20 @@
+//! Internal: puts a serving tree back, from a backup or from its own history.
+//!
+//! ```text
+//!   backup ── TreeDatasetKind ──┐
+//!                               ├─ differences ─▶ RestoreWriter ─▶ one revision for each batch
+//!   history ──── TreeRewind ────┘
+//! ```
+//!
+//! An *item* is a key, or a znode under its path. What live clients hold stays as it is: see `item::is_left_alone`.
+
+mod dataset_kind;
+mod item;
+mod rewind;
+mod stored_tree;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+pub use dataset_kind::TreeDatasetKind;
+pub use rewind::{RewindAction, RewindObserver, RewindReport, TreeRewind};

@@ -1,0 +1,248 @@
+//! Puts a tree back to one of its own revisions. It reads the changes since then, so its time does not depend on the tree's size.
+
+use crate::item::{TreeItem, TreeModel, fetch_znode, is_left_alone, parse_path, refusal};
+use crate::writer::{RestoreSource, RestoreWriter};
+use client::tree::{
+    ChangeCursor, ChangeDetail, HistoryPosition, KeyLookup, KeyRange, RangeOptions, Tree, TreeEntry,
+    TreeError, TreeRefusal, TreeState,
+};
+use futures_util::future::try_join;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use proto::{Code, Error, IntoError};
+use service_host::dataset::{DataFuture, ItemFilter};
+use trees::znodes::{ZnodeKey, data_key, directory_key};
+
+const CHANGE_PAGE_BYTES: u32 = 128 << 10;
+const CONCURRENT_READS_MAX: usize = 128;
+const CONCURRENT_READ_BYTES_MAX: usize = 16 << 20;
+
+/// A rewind that has written nothing yet.
+#[derive(Debug)]
+pub struct TreeRewind {
+    tree: Tree,
+    /// As of the opening.
+    state: TreeState,
+    model: TreeModel,
+    filter: ItemFilter,
+    revision: u64,
+}
+
+/// What a rewind does with an item that differs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RewindAction {
+    /// It was deleted since.
+    Create,
+    /// It was changed since.
+    Change,
+    /// It was created since.
+    Delete,
+    /// It stays as it is, because of a lease or a session.
+    Skip,
+}
+
+/// Follows a rewind or its preview.
+pub trait RewindObserver {
+    /// The writes begin. A rewind to this revision undoes them.
+    fn note_start(&mut self, _undo_revision: u64) {}
+
+    /// An item differs.
+    fn note_difference(&mut self, action: RewindAction, name: &[u8]);
+}
+
+/// The result of a rewind.
+#[derive(Clone, Debug)]
+pub struct RewindReport {
+    /// The tree's revision before.
+    pub undo_revision: u64,
+    /// Its revision afterwards.
+    pub revision: u64,
+    /// What the operator should know.
+    pub warnings: Vec<String>,
+}
+
+/// An item that was written since the revision.
+struct WrittenItem {
+    name: Vec<u8>,
+    /// Of both its values.
+    value_bytes: usize,
+}
+
+impl TreeRewind {
+    /// Prepares to put the items under `prefix` back to `revision`.
+    ///
+    /// # Errors
+    /// If the tree is missing or closed, or the prefix is no path of its znodes.
+    pub async fn open(tree: Tree, revision: u64, prefix: &[u8]) -> Result<Self, Error> {
+        let root = match tree.range(KeyRange::Key(&directory_key("/")[..]), RangeOptions::default()).await {
+            Err(TreeError::Refused(TreeRefusal::NoTree)) => {
+                return Err(Error::new(Code::NotFound, format!("tree {} does not exist", tree.name())));
+            }
+            root => root.map_err(IntoError::into_error)?,
+        };
+        let model = TreeModel::detect(tree.name(), root.entries.first());
+        if let path @ [_, ..] = prefix.strip_suffix(b"/").unwrap_or(prefix) {
+            model.check_name(path)?;
+        }
+        Ok(Self { tree, state: root.state, model, filter: ItemFilter::Prefix(prefix.to_vec()), revision })
+    }
+
+    /// Reports the differences, and writes nothing.
+    ///
+    /// # Errors
+    /// If the revision is compacted or in the future, or a read fails.
+    pub async fn preview(&self, observer: &mut dyn RewindObserver) -> Result<(), Error> {
+        self.state.check_revision(self.revision).map_err(|refused| self.explain(refused.into()))?;
+        Box::pin(self.visit_differences(self.state.revision, observer, None)).await
+    }
+
+    /// Writes the differences. After a failure, the history stays pinned for another attempt.
+    ///
+    /// # Errors
+    /// As [`preview`](Self::preview), or if a write fails.
+    pub async fn apply(&self, observer: &mut dyn RewindObserver) -> Result<RewindReport, Error> {
+        let mut writer = RestoreWriter::new(&self.tree, self.model, &self.filter, self);
+        let undo_revision = writer.begin(Some(self.revision)).await.map_err(|error| self.explain(error))?;
+        observer.note_start(undo_revision);
+        Box::pin(self.visit_differences(undo_revision, observer, Some(&mut writer))).await?;
+        let (revision, warnings) = writer.finish().await?;
+        Ok(RewindReport { undo_revision, revision, warnings })
+    }
+
+    async fn visit_differences(
+        &self,
+        head: u64,
+        observer: &mut dyn RewindObserver,
+        mut writer: Option<&mut RestoreWriter<'_>>,
+    ) -> Result<(), Error> {
+        let mut cursor = ChangeCursor::start_of(self.revision + 1);
+        while cursor.revision() <= head {
+            let written = self.read_written_items(&mut cursor, head).await.map_err(IntoError::into_error)?;
+            let largest = written.iter().map(|item| item.value_bytes).fold(1, usize::max);
+            let reads = written
+                .iter()
+                .map(|it| try_join(self.read_at(&it.name, self.revision), self.read_at(&it.name, head)));
+            let mut reads = stream::iter(reads)
+                .buffered((CONCURRENT_READ_BYTES_MAX / largest).clamp(1, CONCURRENT_READS_MAX));
+            for WrittenItem { name, .. } in &written {
+                let (wanted, current) = reads.try_next().await?.expect("each item has a read");
+                let Some(action) = choose_action(name, wanted.as_ref(), current.as_ref()) else { continue };
+                observer.note_difference(action, name);
+                if let Some(writer) = writer.as_mut().filter(|_| action != RewindAction::Skip) {
+                    writer.write_item(name, wanted).await?;
+                }
+            }
+            if let Some(writer) = &mut writer {
+                writer.renew_if_due().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Those of the next page of changes.
+    async fn read_written_items(
+        &self,
+        cursor: &mut ChangeCursor,
+        head: u64,
+    ) -> Result<Vec<WrittenItem>, TreeError> {
+        let range = if self.model == TreeModel::Keys {
+            KeyRange::Prefix(self.filter.prefix())
+        } else {
+            KeyRange::ALL
+        };
+        let page = self.tree.changes_page(range, cursor, ChangeDetail::Key, CHANGE_PAGE_BYTES).await?;
+        *cursor = page.next;
+        let changes = page.changes.iter().filter(|change| change.revision() <= head);
+        let items = stream::iter(changes.map(|change| self.find_written_item(&change.entry, head)));
+        let items: Vec<_> = items.buffered(CONCURRENT_READS_MAX).try_collect().await?;
+        Ok(items.into_iter().flatten().collect())
+    }
+
+    /// Returns an item for only one of its changes, so no set of names is needed: for the first, or for the last if its key is new.
+    async fn find_written_item(
+        &self,
+        change: &TreeEntry,
+        head: u64,
+    ) -> Result<Option<WrittenItem>, TreeError> {
+        let (value_key, name) = match (self.model, ZnodeKey::parse(&change.key)) {
+            (TreeModel::Keys, _) => (change.key.to_vec(), change.key.to_vec()),
+            (TreeModel::Znodes, Some(ZnodeKey::Data(path) | ZnodeKey::Directory(path))) => {
+                (data_key(&path), path.into_bytes())
+            }
+            (TreeModel::Znodes, None) => return Ok(None),
+        };
+        if !self.model.selects(&self.filter, &name) {
+            return Ok(None);
+        }
+        let ([then, now], key) = ([self.revision, head].map(HistoryPosition::end_of), &change.key[..]);
+        let lookups = [
+            (key, then),
+            (key, change.position().previous()),
+            (key, now),
+            (&value_key[..], then),
+            (&value_key[..], now),
+        ];
+        let lookups = lookups.map(|(key, at)| KeyLookup { key, at: Some(at), has_value: false });
+        let found = self.tree.look_up(&lookups, lookups.len()).await?.entries;
+        let [old, replaced, new, old_value, new_value] =
+            std::array::from_fn(|index| (!found[index].is_deletion()).then(|| found[index].position()));
+        let stands_for_key = if old.is_some() { old == replaced } else { new == Some(change.position()) };
+        // A directory stands for its znode only if the data has no change that does.
+        let stands_for_item = stands_for_key && (key == value_key || old_value == new_value);
+        let value_bytes = found.iter().rev().take(2).map(|entry| entry.value_bytes).sum();
+        Ok(stands_for_item.then_some(WrittenItem { name, value_bytes }))
+    }
+
+    async fn read_at(&self, name: &[u8], revision: u64) -> Result<Option<TreeItem>, Error> {
+        let at = HistoryPosition::end_of(revision);
+        match self.model {
+            TreeModel::Znodes => fetch_znode(&self.tree, parse_path(name)?, Some(at), true).await,
+            TreeModel::Keys => self.read_key_at(name, at).await.map_err(IntoError::into_error),
+        }
+    }
+
+    async fn read_key_at(&self, key: &[u8], at: HistoryPosition) -> Result<Option<TreeItem>, TreeError> {
+        let mut found = self.tree.range(KeyRange::Key(key), RangeOptions::default().at_position(at)).await?;
+        let Some(entry) = found.entries.pop() else { return Ok(None) };
+        let ttl_ms = match entry.counters.lease {
+            0 => None,
+            lease => match self.tree.lease_ttl_ms(lease).await {
+                Err(TreeError::Refused(TreeRefusal::LeaseNotFound)) => None,
+                ttl_ms => Some(ttl_ms?),
+            },
+        };
+        Ok(Some(TreeItem::from_key(entry, ttl_ms)))
+    }
+
+    fn explain(&self, error: TreeError) -> Error {
+        let why = match error {
+            TreeError::Refused(TreeRefusal::Compacted) => {
+                format!(
+                    "is compacted: the history begins at {}; `flotilla restore` reaches further back",
+                    self.state.compacted
+                )
+            }
+            TreeError::Refused(TreeRefusal::FutureRevision) => {
+                format!("is in the future: the tree is at {}", self.state.revision)
+            }
+            error => return error.into_error(),
+        };
+        refusal(format!("revision {} of the tree {} {why}", self.revision, self.tree.name()))
+    }
+}
+
+impl RestoreSource for TreeRewind {
+    fn read_wanted<'a>(&'a self, name: &'a [u8]) -> DataFuture<'a, Option<TreeItem>> {
+        Box::pin(self.read_at(name, self.revision))
+    }
+}
+
+fn choose_action(name: &[u8], wanted: Option<&TreeItem>, current: Option<&TreeItem>) -> Option<RewindAction> {
+    let [wanted, current] = [wanted, current].map(|item| item.map(|item| item.describe(name)));
+    match (&wanted, &current) {
+        _ if wanted == current => None,
+        _ if is_left_alone(wanted.as_ref(), current.as_ref()) => Some(RewindAction::Skip),
+        (None, _) => Some(RewindAction::Delete),
+        (_, None) => Some(RewindAction::Create),
+        _ => Some(RewindAction::Change),
+    }
+}

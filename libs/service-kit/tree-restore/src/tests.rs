@@ -1,0 +1,180 @@
+//! Restores and rewinds on a node in this process.
+
+use crate::{RewindAction, RewindObserver, RewindReport, TreeDatasetKind, TreeRewind};
+use client::Client;
+use client::tree::{Instruction, KeyRange, SPACE, Tree, TreeCommand};
+use dataset_testing::{ClientView, MemoryChanges, MemoryView, RecordingWriter};
+use embedded_node::zookeeper::{ZooKeeperConnection, auth, create, creator_only, delete, get, set};
+use embedded_node::{EmbeddedNode, EmbeddedNodeOptions};
+use service_host::RestoreGap;
+use service_host::dataset::{DatasetKind, DatasetRestore, ItemFilter, Selection};
+use zookeeper_wire::Request;
+
+const EPHEMERAL: i32 = 1;
+const SEQUENTIAL: i32 = 2;
+
+impl RewindObserver for Vec<RewindAction> {
+    fn note_difference(&mut self, action: RewindAction, _: &[u8]) {
+        self.push(action);
+    }
+}
+
+async fn start() -> (EmbeddedNode, ZooKeeperConnection) {
+    let node =
+        EmbeddedNode::start(Box::new(service_zookeeper::service()), EmbeddedNodeOptions::default()).await;
+    let session = node.open_session().await;
+    (node, session)
+}
+
+fn select(tree: &str, prefix: &str) -> Selection {
+    let items = if prefix.is_empty() { ItemFilter::All } else { ItemFilter::Prefix(prefix.into()) };
+    Selection { dataset: tree.to_owned(), items }
+}
+
+/// Returns the number of changes.
+async fn replace(
+    client: &Client,
+    backup: &MemoryView,
+    source: &Selection,
+    destination: &Selection,
+) -> Result<usize, proto::Error> {
+    let cluster = &ClientView::new(client, &[SPACE]).await;
+    let changes =
+        &MemoryChanges::compare(&TreeDatasetKind, (backup, source), (cluster, destination), true).await;
+    let level = proto::FormatLevel::LATEST;
+    let restore =
+        DatasetRestore { backup, cluster, client, level, source, destination, replaces: true, changes };
+    let writer = RecordingWriter::new(client, RestoreGap::default());
+    TreeDatasetKind.check_restore(&restore).await?;
+    TreeDatasetKind.restore(&restore, &writer).await?;
+    Ok(writer.applied.get())
+}
+
+async fn rewind(tree: &Tree, revision: u64) -> Result<(RewindReport, Vec<RewindAction>), proto::Error> {
+    let mut actions = Vec::<RewindAction>::new();
+    let report = TreeRewind::open(tree.clone(), revision, b"").await?.apply(&mut actions).await?;
+    Ok((report, actions))
+}
+
+async fn put_leased(tree: &Tree, keys: &[&str], lease: i64) {
+    tree.execute(&TreeCommand::GrantLease { lease, ttl_ms: 3_600_000 }).await.unwrap();
+    let puts =
+        keys.iter().map(|key| Instruction::Put { key: key.as_bytes(), value: b"", lease: Some(lease) });
+    tree.execute(&TreeCommand::Transaction(puts.collect())).await.unwrap();
+}
+
+/// A prefix returns from records with history, with long values and leases, but without locks. Other and live keys stay.
+#[tokio::test]
+async fn a_prefix_of_keys_returns() {
+    let (node, _session) = start().await;
+    let (tree, long) = (node.client.tree("etcd").unwrap(), b"abcdefg".repeat(400_000));
+    for (key, value) in
+        [("a/\0long", &long[1..]), ("a/\0long", &long[..]), ("a/gone", &[][..]), ("b", &[][..])]
+    {
+        tree.put(key, value).await.unwrap();
+    }
+    tree.delete(KeyRange::Key(&b"a/gone"[..])).await.unwrap();
+    put_leased(&tree, &["a/leased", "a/lock/7"], 7).await;
+    let backup = MemoryView::snapshot(&node.client, &[SPACE]).await;
+    assert_eq!(TreeDatasetKind.list_datasets(&backup).await.unwrap(), ["etcd", "zookeeper"]);
+    tree.execute(&TreeCommand::RevokeLease(7)).await.unwrap();
+    tree.delete(KeyRange::ALL).await.unwrap();
+    tree.put("a/later", "").await.unwrap();
+    put_leased(&tree, &["a/live"], 8).await;
+
+    let part = select("etcd", "a/");
+    replace(&node.client, &backup, &part, &part).await.unwrap();
+    let entries = tree.range(KeyRange::ALL, Default::default()).await.unwrap().entries;
+    assert_eq!(Vec::from_iter(entries.iter().map(|it| it.key.clone())), ["a/\0long", "a/leased", "a/live"]);
+    assert!(entries[0].value == long);
+    assert_eq!(tree.lease_ttl_ms(entries[1].counters.lease).await, Ok(3_600_000));
+    assert_eq!(replace(&node.client, &backup, &part, &part).await.unwrap(), 0);
+    let refusal = replace(&node.client, &backup, &select("etcd", ""), &select("zookeeper", "")).await;
+    assert!(refusal.unwrap_err().message.contains("plain keys"));
+}
+
+/// A subtree returns with its ancestors, ACLs and stats, and repeats no sequence number. A sibling with a longer name is no part of it.
+#[tokio::test]
+async fn a_subtree_of_znodes_returns() {
+    let (node, mut session) = start().await;
+    for (path, flags) in [("/a", 0), ("/a/q", 0), ("/a/q/n", SEQUENTIAL), ("/a/q/e", EPHEMERAL), ("/a/qq", 0)]
+    {
+        session.succeed(create(path, "", flags)).await;
+    }
+    session.succeed(auth("digest", "user:secret")).await;
+    session
+        .succeed(Request::Create { path: "/a/q/own".into(), data: None, acl: creator_only(), flags: 0 })
+        .await;
+    session.succeed(set("/a/q", "data", -1)).await;
+    let (old, backup) =
+        (session.stat("/a/q").await.unwrap(), MemoryView::snapshot(&node.client, &[SPACE]).await);
+    session.succeed(create("/a/q/n", "", SEQUENTIAL)).await;
+    for path in ["/a/q/n0000000000", "/a/q/n0000000003", "/a/q/e", "/a/q/own", "/a/q", "/a/qq", "/a"] {
+        session.succeed(delete(path)).await;
+    }
+    let mut stranger = node.open_session().await;
+    for (path, next) in [("/a/q", 6), ("/x/y/z", 5)] {
+        for changes in [3, 0] {
+            let done =
+                replace(&node.client, &backup, &select("zookeeper", "/a/q"), &select("zookeeper", path))
+                    .await;
+            assert_eq!(done.unwrap(), changes);
+        }
+        let new = stranger.stat(path).await.unwrap();
+        assert_eq!((new.ctime, new.mtime, new.version, new.data_length), (old.ctime, old.mtime, 1, 4));
+        assert!(stranger.result(get(&format!("{path}/own"), false)).await.is_err());
+        session.succeed(create(&format!("{path}/n"), "", SEQUENTIAL)).await;
+        session.succeed(get(&format!("{path}/own"), false)).await;
+        assert!(session.stat(&format!("{path}/n{next:010}")).await.is_some());
+    }
+    assert!(session.stat("/a/qq").await.is_none());
+    let (whole, copy) = (select("zookeeper", ""), select("copy", ""));
+    assert_eq!(replace(&node.client, &backup, &whole, &copy).await.unwrap(), 6);
+    assert_eq!(replace(&node.client, &backup, &whole, &copy).await.unwrap(), 0);
+}
+
+/// A small rewind is one revision, names each key once, and can be repeated and undone. A refused one writes nothing.
+#[tokio::test]
+async fn a_rewind_is_atomic_and_can_be_undone() {
+    let (node, _session) = start().await;
+    let tree = node.client.tree("etcd").unwrap();
+    tree.put("a", "old").await.unwrap();
+    let good = tree.put("b", "old").await.unwrap();
+    for key in ["a", "a", "b", "b2", "c", "c"] {
+        tree.put(key, "new").await.unwrap();
+    }
+    let bad = tree.delete(KeyRange::Prefix(&b"b"[..])).await.unwrap().revision;
+    let (report, actions) = rewind(&tree, good).await.unwrap();
+    assert_eq!(actions, [RewindAction::Change, RewindAction::Create, RewindAction::Delete]);
+    assert_eq!((report.undo_revision, report.revision), (bad, bad + 1));
+    assert!(rewind(&tree, good).await.unwrap().1.is_empty());
+    rewind(&tree, bad).await.unwrap();
+    assert_eq!(tree.get("c").await.unwrap().unwrap().value, "new");
+    tree.execute(&TreeCommand::Compact(bad)).await.unwrap();
+    for (revision, why) in [(good, "is compacted"), (u64::MAX, "is in the future")] {
+        assert!(rewind(&tree, revision).await.unwrap_err().message.contains(why));
+    }
+    assert_eq!(tree.state().await.unwrap().revision, bad + 2);
+}
+
+/// A hierarchy goes and returns over several batches, around a live ephemeral znode, and a watcher is told.
+#[tokio::test]
+async fn a_large_rewind_keeps_the_hierarchy() {
+    let (node, mut session) = start().await;
+    let (tree, top) = (node.tree(), format!("/{}", "a".repeat(4_000)));
+    let empty = tree.state().await.unwrap().revision;
+    for (path, flags) in [(&top[..], 0), ("/live", 0), ("/live/e", EPHEMERAL)] {
+        session.succeed(create(path, "", flags)).await;
+    }
+    for _ in 0..1_100 {
+        session.succeed(create(&format!("{top}/n"), "", SEQUENTIAL)).await;
+    }
+    session.succeed(get(&top, true)).await;
+    let keys = tree.state().await.unwrap().keys;
+    let (report, _) = rewind(&tree, empty).await.unwrap();
+    assert_eq!((report.revision - report.undo_revision, report.warnings.len()), (2, 1));
+    assert!(session.stat(&top).await.is_none() && session.stat("/live/e").await.is_some());
+    assert_eq!(session.take_events().await.len(), 1);
+    rewind(&tree, report.undo_revision).await.unwrap();
+    assert_eq!(tree.state().await.unwrap().keys, keys);
+}

@@ -1,0 +1,268 @@
+//! Writes differences to a serving tree, in batches of one revision each.
+//!
+//! Znodes may arrive in any order. A write brings its missing ancestors along, and a deletion those that must go too, which the tree
+//! deletes once they have no children. So the hierarchy is valid after every batch.
+
+use crate::item::{TreeItem, TreeModel, fetch_znode, parse_path, refusal};
+use bytes::Bytes;
+use client::tree::{Tree, TreeCommand, TreeError, TreeOutcome, TreeRefusal};
+use proto::{Error, IntoError};
+use service_host::dataset::{DataFuture, ItemFilter};
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, RandomState};
+use std::time::Duration;
+use tokio::time::Instant;
+use trees::restore::{RESTORE_RUN_TTL_MS, RestoreStep, RestoredItem, ZnodeMetadata};
+use trees::znodes::{AclEntry, parent_path};
+
+const BATCH_ITEMS_MAX: usize = 10_000;
+
+/// The size of a batch, unless it has one item.
+const BATCH_BYTES_MAX: usize = 4 << 20;
+
+const CHECKED_PARENTS_MAX: usize = 4_096;
+
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(RESTORE_RUN_TTL_MS / 15);
+
+/// The tree as it should be.
+pub(crate) trait RestoreSource {
+    /// The item that belongs under this name of the destination, also outside the selection.
+    fn read_wanted<'a>(&'a self, name: &'a [u8]) -> DataFuture<'a, Option<TreeItem>>;
+}
+
+/// See the module.
+pub(crate) struct RestoreWriter<'a> {
+    tree: &'a Tree,
+    model: TreeModel,
+    filter: &'a ItemFilter,
+    source: &'a dyn RestoreSource,
+    run: u64,
+    renewed_at: Instant,
+    batch: RestoreBatch,
+    /// Znodes that exist or are in the batch, with a sequence number no lower than the source's.
+    checked_parents: BTreeSet<String>,
+    /// The last ancestor of a deleted znode that the source has.
+    surviving_parent: String,
+    deletions_requested: u64,
+    deletions_done: u64,
+    /// The znodes that were left out because an ancestor is ephemeral.
+    orphans: u64,
+}
+
+#[derive(Default)]
+struct RestoreBatch {
+    writes: BTreeMap<Vec<u8>, TreeItem>,
+    deletions: BTreeSet<Vec<u8>>,
+    sequences: BTreeMap<String, i32>,
+    bytes: usize,
+}
+
+impl<'a> RestoreWriter<'a> {
+    pub(crate) fn new(
+        tree: &'a Tree,
+        model: TreeModel,
+        filter: &'a ItemFilter,
+        source: &'a dyn RestoreSource,
+    ) -> Self {
+        Self {
+            tree,
+            model,
+            filter,
+            source,
+            run: RandomState::new().hash_one(tree.name()),
+            renewed_at: Instant::now(),
+            batch: RestoreBatch::default(),
+            checked_parents: BTreeSet::new(),
+            surviving_parent: String::new(),
+            deletions_requested: 0,
+            deletions_done: 0,
+            orphans: 0,
+        }
+    }
+
+    /// Fences all earlier writers, and returns the tree's revision.
+    pub(crate) async fn begin(&self, pinned_revision: Option<u64>) -> Result<u64, TreeError> {
+        let step = RestoreStep::Begin { pinned_revision };
+        Ok(self.tree.execute(&TreeCommand::Restore { run: self.run, step }).await?.revision)
+    }
+
+    /// Keeps the run alive while no batch fills.
+    pub(crate) async fn renew_if_due(&mut self) -> Result<(), Error> {
+        if self.renewed_at.elapsed() >= RENEWAL_INTERVAL {
+            self.send_step(RestoreStep::Write(Vec::new())).await?;
+        }
+        Ok(())
+    }
+
+    /// `None` deletes the item, or resets a built-in znode.
+    pub(crate) async fn write_item(&mut self, name: &[u8], wanted: Option<TreeItem>) -> Result<(), Error> {
+        self.renew_if_due().await?;
+        let path = if self.model == TreeModel::Znodes { Some(parse_path(name)?) } else { None };
+        let Some(item) = wanted.or_else(|| TreeItem::from_znode(path?, None, None)) else {
+            self.deletions_requested += 1;
+            self.push_deletion(name).await?;
+            return self.delete_ancestors(path.unwrap_or("/")).await;
+        };
+        if let Some(path) = path
+            && !self.prepare_ancestors(path, &item).await?
+        {
+            self.orphans += 1;
+            return Ok(());
+        }
+        self.push_write(name, item).await
+    }
+
+    /// Returns the tree's revision, and warnings.
+    pub(crate) async fn finish(mut self) -> Result<(u64, Vec<String>), Error> {
+        self.flush().await?;
+        let revision = self.send_step(RestoreStep::Finish).await?.revision;
+        let undeleted = self.deletions_requested.saturating_sub(self.deletions_done);
+        let counts = [
+            (
+                undeleted,
+                "items not deleted, because a live client holds them or a znode below them, or has changed them meanwhile",
+            ),
+            (self.orphans, "znodes left out, because an ephemeral znode has taken the place of an ancestor"),
+        ];
+        let warnings = counts.iter().filter(|(count, _)| *count > 0);
+        Ok((
+            revision,
+            warnings.map(|(count, what)| format!("tree {}: {what}: {count}", self.tree.name())).collect(),
+        ))
+    }
+
+    /// False if one is ephemeral.
+    async fn prepare_ancestors(&mut self, path: &str, child: &TreeItem) -> Result<bool, Error> {
+        let is_ready = |path: &str| {
+            self.checked_parents.contains(path) || self.batch.writes.contains_key(path.as_bytes())
+        };
+        let unchecked = Vec::from_iter(ancestors(path).take_while(|path| !is_ready(path)));
+        for ancestor in unchecked.into_iter().rev() {
+            let wanted = self.source.read_wanted(ancestor.as_bytes()).await?.filter(|it| !it.is_ephemeral());
+            match (fetch_znode(self.tree, ancestor, None, false).await?, wanted) {
+                (Some(current), _) if current.is_ephemeral() => return Ok(false),
+                (Some(current), Some(wanted)) if current.sequence() < wanted.sequence() => {
+                    self.make_room(ancestor.len()).await?;
+                    self.batch.sequences.insert(ancestor.to_owned(), wanted.sequence());
+                }
+                (Some(_), _) => {}
+                (None, wanted) => {
+                    self.push_write(ancestor.as_bytes(), wanted.unwrap_or_else(|| empty_ancestor(child)))
+                        .await?
+                }
+            }
+            if self.checked_parents.len() >= CHECKED_PARENTS_MAX {
+                self.checked_parents.clear();
+            }
+            self.checked_parents.insert(ancestor.to_owned());
+        }
+        Ok(true)
+    }
+
+    async fn delete_ancestors(&mut self, path: &str) -> Result<(), Error> {
+        for ancestor in ancestors(path) {
+            let name = ancestor.as_bytes();
+            if !self.model.selects(self.filter, name)
+                || self.batch.deletions.contains(name)
+                || self.surviving_parent == ancestor
+            {
+                break;
+            }
+            if self.source.read_wanted(name).await?.is_some() {
+                ancestor.clone_into(&mut self.surviving_parent);
+                break;
+            }
+            self.push_deletion(name).await?;
+        }
+        Ok(())
+    }
+
+    async fn push_write(&mut self, name: &[u8], mut item: TreeItem) -> Result<(), Error> {
+        if !self.batch.writes.contains_key(name) {
+            let acl_bytes = item.znode.as_ref().map_or(0, |it| AclEntry::size_bytes(&it.acl));
+            self.make_room(name.len() + item.value.len() + acl_bytes).await?;
+            // A slice would keep its whole page.
+            item.value = Bytes::copy_from_slice(&item.value);
+            self.batch.writes.insert(name.to_vec(), item);
+        }
+        Ok(())
+    }
+
+    async fn push_deletion(&mut self, name: &[u8]) -> Result<(), Error> {
+        if !self.batch.deletions.contains(name) {
+            self.make_room(name.len()).await?;
+            self.batch.deletions.insert(name.to_vec());
+        }
+        Ok(())
+    }
+
+    async fn make_room(&mut self, bytes: usize) -> Result<(), Error> {
+        let items = self.batch.writes.len() + self.batch.deletions.len() + self.batch.sequences.len();
+        if items >= BATCH_ITEMS_MAX || self.batch.bytes + bytes > BATCH_BYTES_MAX {
+            self.flush().await?;
+        }
+        self.batch.bytes += bytes;
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> Result<(), Error> {
+        let batch = std::mem::take(&mut self.batch);
+        if batch.bytes == 0 {
+            return Ok(());
+        }
+        let outcome = self.send_step(RestoreStep::Write(batch.to_items(self.model)?)).await?;
+        self.deletions_done += outcome.amount;
+        if outcome.has_succeeded {
+            return Ok(());
+        }
+        Err(refusal(format!(
+            "a znode of the tree {} was deleted while its children were written",
+            self.tree.name()
+        )))
+    }
+
+    async fn send_step(&mut self, step: RestoreStep<'_>) -> Result<TreeOutcome, Error> {
+        self.renewed_at = Instant::now();
+        match self.tree.execute(&TreeCommand::Restore { run: self.run, step }).await {
+            Err(TreeError::Refused(TreeRefusal::Superseded)) => Err(refusal(format!(
+                "another command has taken over the tree {}, or this one has paused for too long",
+                self.tree.name()
+            ))),
+            outcome => outcome.map_err(IntoError::into_error),
+        }
+    }
+}
+
+impl RestoreBatch {
+    /// Parents are written before their children, and deleted after them.
+    fn to_items(&self, model: TreeModel) -> Result<Vec<RestoredItem<'_>>, Error> {
+        let sequences = self.sequences.iter();
+        let mut items = Vec::from_iter(
+            sequences.map(|(path, at_least)| RestoredItem::Sequence { path, at_least: *at_least }),
+        );
+        for (key, TreeItem { value, lease, ttl_ms, znode }) in &self.writes {
+            items.push(match znode.clone() {
+                Some(metadata) => RestoredItem::Znode { path: parse_path(key)?, data: value, metadata },
+                None => RestoredItem::Key { key, value, lease: *lease, ttl_ms: ttl_ms.unwrap_or(0) },
+            });
+        }
+        for name in self.deletions.iter().rev() {
+            items.push(match model {
+                TreeModel::Keys => RestoredItem::KeyDeletion(name),
+                TreeModel::Znodes => RestoredItem::ZnodeDeletion(parse_path(name)?),
+            });
+        }
+        Ok(items)
+    }
+}
+
+/// From the parent up to the root.
+fn ancestors(path: &str) -> impl Iterator<Item = &str> {
+    std::iter::successors(Some(path), |&path| parent_path(path).filter(|_| path != "/")).skip(1)
+}
+
+/// It has its descendant's ACL: an open one would let anybody delete that.
+fn empty_ancestor(descendant: &TreeItem) -> TreeItem {
+    let acl = descendant.znode.as_ref().map(|it| it.acl.clone()).unwrap_or_default();
+    TreeItem { znode: Some(ZnodeMetadata { acl, ..ZnodeMetadata::default() }), ..TreeItem::default() }
+}
