@@ -14,6 +14,7 @@ import os
 import shutil
 import sys
 import time
+from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from statistics import median
 
@@ -23,13 +24,29 @@ ROUNDS = 3
 MIB = 1 << 20
 
 
-def fill(cluster: harness.Cluster, options: argparse.Namespace) -> None:
+def import_keys(cluster: harness.Cluster, numbers: Iterable[int], value_bytes: int) -> None:
     path = cluster.folder / "keys.tsv"
     with path.open("w") as file:
-        for number in range(options.mib * MIB // options.value_bytes):
-            file.write(f"data/{number}\t{os.urandom(options.value_bytes // 2).hex()}\n")
+        for number in numbers:
+            file.write(f"data/{number}\t{os.urandom(value_bytes // 2).hex()}\n")
     cluster.command("kv", "import", str(path))
     path.unlink()
+
+
+def wait_until_idle(cluster: harness.Cluster) -> None:
+    """Snapshots go on for a while after the last write."""
+
+    def is_idle() -> bool:
+        before = cluster.cpu_seconds()
+        time.sleep(1)
+        return cluster.cpu_seconds() - before < 0.15
+
+    cluster.wait_until("the nodes are idle", is_idle)
+    os.sync()
+
+
+def fill(cluster: harness.Cluster, options: argparse.Namespace) -> None:
+    import_keys(cluster, range(options.mib * MIB // options.value_bytes), options.value_bytes)
     cluster.command("bench", "load", "--keys=1000", "--fill")
     os.sync()
 
