@@ -39,7 +39,7 @@ impl MemoryChanges {
             (Some(wanted), Some(current)) => !wanted.is_restored_in(current, 0),
             (wanted, _) => replaces || wanted.is_some(),
         };
-        Self(all.filter(differs).collect())
+        Self(all.filter(differs).filter(|change| !kind.is_left_alone(change)).collect())
     }
 }
 

@@ -5,3 +5,4 @@ mod keys;
 mod redis;
 mod schedule;
 mod topics;
+mod trees;

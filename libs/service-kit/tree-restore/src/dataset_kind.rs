@@ -183,6 +183,8 @@ async fn restore_tree(restore: &DatasetRestore<'_>, run: &dyn DatasetWriter) -> 
     let source =
         BackupSource { tree: wanted, source: &restore.source.items, destination: &restore.destination.items };
     let mut writer = RestoreWriter::new(&tree, wanted.model, source.destination, &source);
+    // A run that has lost the restore must not take the tree from its successor.
+    run.check_ownership().await?;
     writer.begin(None).await.map_err(IntoError::into_error)?;
     // A run that takes over after this check also begins after this one, and so fences it in the tree.
     run.check_ownership().await?;
