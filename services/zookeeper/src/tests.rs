@@ -4,6 +4,7 @@ mod four_letter_words;
 mod logins;
 mod pipelines;
 mod requests;
+mod restores;
 mod sessions;
 mod watches;
 

@@ -7,13 +7,13 @@
 //! ```
 //!
 //! An *item* is a key, or a znode under its path. What live clients hold stays as it is: see `item::is_left_alone`.
+//!
+//! Its tests need an endpoint: `cargo test -p service-zookeeper restores`.
 
 mod dataset_kind;
 mod item;
 mod rewind;
 mod stored_tree;
-#[cfg(test)]
-mod tests;
 mod writer;
 
 pub use dataset_kind::TreeDatasetKind;

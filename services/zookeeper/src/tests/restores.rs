@@ -1,29 +1,24 @@
 //! Restores and rewinds on a node in this process.
 
-use crate::{RewindAction, RewindObserver, RewindReport, TreeDatasetKind, TreeRewind};
+use super::start;
 use client::Client;
 use client::tree::{Instruction, KeyRange, SPACE, Tree, TreeCommand};
 use dataset_testing::{ClientView, MemoryChanges, MemoryView, RecordingWriter};
-use embedded_node::zookeeper::{ZooKeeperConnection, auth, create, creator_only, delete, get, set};
-use embedded_node::{EmbeddedNode, EmbeddedNodeOptions};
+use embedded_node::zookeeper::{auth, create, creator_only, delete, get, set};
 use service_host::RestoreGap;
 use service_host::dataset::{DatasetKind, DatasetRestore, ItemFilter, Selection};
+use tree_restore::{RewindAction, RewindObserver, RewindReport, TreeDatasetKind, TreeRewind};
 use zookeeper_wire::Request;
 
 const EPHEMERAL: i32 = 1;
 const SEQUENTIAL: i32 = 2;
 
-impl RewindObserver for Vec<RewindAction> {
-    fn note_difference(&mut self, action: RewindAction, _: &[u8]) {
-        self.push(action);
-    }
-}
+struct ActionLog(Vec<RewindAction>);
 
-async fn start() -> (EmbeddedNode, ZooKeeperConnection) {
-    let node =
-        EmbeddedNode::start(Box::new(service_zookeeper::service()), EmbeddedNodeOptions::default()).await;
-    let session = node.open_session().await;
-    (node, session)
+impl RewindObserver for ActionLog {
+    fn note_difference(&mut self, action: RewindAction, _: &[u8]) {
+        self.0.push(action);
+    }
 }
 
 fn select(tree: &str, prefix: &str) -> Selection {
@@ -51,9 +46,9 @@ async fn replace(
 }
 
 async fn rewind(tree: &Tree, revision: u64) -> Result<(RewindReport, Vec<RewindAction>), proto::Error> {
-    let mut actions = Vec::<RewindAction>::new();
+    let mut actions = ActionLog(Vec::new());
     let report = TreeRewind::open(tree.clone(), revision, b"").await?.apply(&mut actions).await?;
-    Ok((report, actions))
+    Ok((report, actions.0))
 }
 
 async fn put_leased(tree: &Tree, keys: &[&str], lease: i64) {
@@ -66,7 +61,7 @@ async fn put_leased(tree: &Tree, keys: &[&str], lease: i64) {
 /// A prefix returns from records with history, with long values and leases, but without locks. Other and live keys stay.
 #[tokio::test]
 async fn a_prefix_of_keys_returns() {
-    let (node, _session) = start().await;
+    let (node, _session) = start(&[]).await;
     let (tree, long) = (node.client.tree("etcd").unwrap(), b"abcdefg".repeat(400_000));
     for (key, value) in
         [("a/\0long", &long[1..]), ("a/\0long", &long[..]), ("a/gone", &[][..]), ("b", &[][..])]
@@ -96,7 +91,7 @@ async fn a_prefix_of_keys_returns() {
 /// A subtree returns with its ancestors, ACLs and stats, and repeats no sequence number. A sibling with a longer name is no part of it.
 #[tokio::test]
 async fn a_subtree_of_znodes_returns() {
-    let (node, mut session) = start().await;
+    let (node, mut session) = start(&[]).await;
     for (path, flags) in [("/a", 0), ("/a/q", 0), ("/a/q/n", SEQUENTIAL), ("/a/q/e", EPHEMERAL), ("/a/qq", 0)]
     {
         session.succeed(create(path, "", flags)).await;
@@ -136,7 +131,7 @@ async fn a_subtree_of_znodes_returns() {
 /// A small rewind is one revision, names each key once, and can be repeated and undone. A refused one writes nothing.
 #[tokio::test]
 async fn a_rewind_is_atomic_and_can_be_undone() {
-    let (node, _session) = start().await;
+    let (node, _session) = start(&[]).await;
     let tree = node.client.tree("etcd").unwrap();
     tree.put("a", "old").await.unwrap();
     let good = tree.put("b", "old").await.unwrap();
@@ -160,7 +155,7 @@ async fn a_rewind_is_atomic_and_can_be_undone() {
 /// A hierarchy goes and returns over several batches, around a live ephemeral znode, and a watcher is told.
 #[tokio::test]
 async fn a_large_rewind_keeps_the_hierarchy() {
-    let (node, mut session) = start().await;
+    let (node, mut session) = start(&[]).await;
     let (tree, top) = (node.tree(), format!("/{}", "a".repeat(4_000)));
     let empty = tree.state().await.unwrap().revision;
     for (path, flags) in [(&top[..], 0), ("/live", 0), ("/live/e", EPHEMERAL)] {
