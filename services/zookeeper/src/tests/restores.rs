@@ -59,7 +59,7 @@ async fn put_leased(tree: &Tree, keys: &[&str], lease: i64) {
 }
 
 /// A prefix returns from records with history, with long values and leases, but without locks. Other and live keys stay.
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_prefix_of_keys_returns() {
     let (node, _session) = start(&[]).await;
     let (tree, long) = (node.client.tree("etcd").unwrap(), b"abcdefg".repeat(400_000));
@@ -89,7 +89,7 @@ async fn a_prefix_of_keys_returns() {
 }
 
 /// A subtree returns with its ancestors, ACLs and stats, and repeats no sequence number. A sibling with a longer name is no part of it.
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_subtree_of_znodes_returns() {
     let (node, mut session) = start(&[]).await;
     for (path, flags) in [("/a", 0), ("/a/q", 0), ("/a/q/n", SEQUENTIAL), ("/a/q/e", EPHEMERAL), ("/a/qq", 0)]
@@ -129,7 +129,7 @@ async fn a_subtree_of_znodes_returns() {
 }
 
 /// A small rewind is one revision, names each key once, and can be repeated and undone. A refused one writes nothing.
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_rewind_is_atomic_and_can_be_undone() {
     let (node, _session) = start(&[]).await;
     let tree = node.client.tree("etcd").unwrap();
@@ -153,7 +153,7 @@ async fn a_rewind_is_atomic_and_can_be_undone() {
 }
 
 /// A hierarchy goes and returns over several batches, around a live ephemeral znode, and a watcher is told.
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread")]
 async fn a_large_rewind_keeps_the_hierarchy() {
     let (node, mut session) = start(&[]).await;
     let (tree, top) = (node.tree(), format!("/{}", "a".repeat(4_000)));
