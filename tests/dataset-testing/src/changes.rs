@@ -27,6 +27,7 @@ impl MemoryChanges {
     ) -> Self {
         let mut sides = BTreeMap::new();
         for item in list_sorted(kind, backup, source).await {
+            let item = kind.rename_metadata(item, source, destination);
             sides.insert((item.class, item.name_at(source, destination)), (Some(item), None));
         }
         for item in list_sorted(kind, cluster, destination).await {

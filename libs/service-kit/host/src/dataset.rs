@@ -51,6 +51,11 @@ pub trait DatasetKind {
         item: &'a Item,
     ) -> DataStream<'a, Bytes>;
 
+    /// Gives an item of metadata the name that it has at `destination`.
+    fn rename_metadata(&self, item: Item, _source: &Selection, _destination: &Selection) -> Item {
+        item
+    }
+
     /// Whether a restore leaves this difference, as that of a lock with a live holder. It then counts as unchanged.
     fn is_left_alone(&self, _change: &ItemChange) -> bool {
         false
