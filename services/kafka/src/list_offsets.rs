@@ -3,7 +3,7 @@
 use crate::codec::message;
 use crate::context::{RequestContext, TopicClientRole};
 use crate::error_code::ErrorCode;
-use crate::partition_lookup::{CONCURRENT_READS_MAX, LEADER_EPOCH, PartitionLookup, isolation, wire_offset};
+use crate::partition_lookup::{CONCURRENT_READS_MAX, PartitionLookup, isolation, wire_offset};
 use futures_util::{StreamExt, stream};
 use service_partitions::{Isolation, Log, Partition};
 use std::collections::HashMap;
@@ -55,7 +55,7 @@ pub(crate) async fn list_offsets(
                 1 => lookup.find(&topic.name, index, wanted.current_leader_epoch).await,
                 _ => Err(ErrorCode::InvalidRequest),
             };
-            queries.push(OffsetQuery { index, partition, timestamp: wanted.timestamp });
+            queries.push(OffsetQuery { index, partition, timestamp: wanted.timestamp, epoch: None });
         }
     }
     let mut listed = answer_all(&context.broker.log, queries, request.isolation_level).await;
@@ -66,7 +66,7 @@ pub(crate) async fn list_offsets(
     ListOffsetsResponse { throttle_time_ms: 0, topics: topics.collect() }
 }
 
-/// The only epoch has not ended, so its end is the partition's: no client ever has to rewind.
+/// The current epoch ends where the partition does. A consumer that is beyond the end of an earlier one goes back to it.
 pub(crate) async fn offset_for_leader_epoch(
     context: &RequestContext,
     request: OffsetForLeaderEpochRequest,
@@ -77,10 +77,17 @@ pub(crate) async fn offset_for_leader_epoch(
             let partition =
                 match lookup.find(&topic.topic, wanted.partition, wanted.current_leader_epoch).await {
                     // No error, and no offset either.
-                    Ok(_) if wanted.leader_epoch != LEADER_EPOCH => Err(ErrorCode::None),
+                    Ok(found) if !(0..=found.topic.leader_epoch).contains(&wanted.leader_epoch) => {
+                        Err(ErrorCode::None)
+                    }
                     partition => partition,
                 };
-            queries.push(OffsetQuery { index: wanted.partition, partition, timestamp: LATEST });
+            queries.push(OffsetQuery {
+                index: wanted.partition,
+                partition,
+                timestamp: LATEST,
+                epoch: Some(wanted.leader_epoch),
+            });
         }
     }
     let mut ends = answer_all(&context.broker.log, queries, 0).await.map(|listed| EpochEndOffset {
@@ -100,6 +107,8 @@ struct OffsetQuery {
     index: i32,
     partition: Result<Partition, ErrorCode>,
     timestamp: i64,
+    /// Asks for the end of this leader epoch, if it has ended.
+    epoch: Option<i32>,
 }
 
 async fn answer_all(
@@ -111,12 +120,18 @@ async fn answer_all(
         let nothing = ListedOffset { partition_index: query.index, ..Default::default() };
         let found = async {
             let partition = query.partition?;
-            log.unless_down(&partition, find_offset(log, &partition, query.timestamp, isolation_level))
-                .await?
+            let current = partition.topic.leader_epoch;
+            if let Some(epoch) = query.epoch.filter(|epoch| *epoch < current) {
+                return Ok(Some((log.epoch_end_offset(&partition, epoch).await?, -1, epoch)));
+            }
+            let found = log
+                .unless_down(&partition, find_offset(log, &partition, query.timestamp, isolation_level))
+                .await??;
+            Ok::<_, ErrorCode>(found.map(|(offset, timestamp)| (offset, timestamp, current)))
         };
         match found.await {
-            Ok(Some((offset, timestamp))) => {
-                ListedOffset { offset: wire_offset(offset), timestamp, leader_epoch: LEADER_EPOCH, ..nothing }
+            Ok(Some((offset, timestamp, leader_epoch))) => {
+                ListedOffset { offset: wire_offset(offset), timestamp, leader_epoch, ..nothing }
             }
             Ok(None) => nothing,
             Err(error_code) => ListedOffset { error_code, ..nothing },

@@ -4,7 +4,7 @@ use crate::broker::BrokerClusterView;
 use crate::codec::{LazyArray, message};
 use crate::context::{DeniedKafkaAccess, RequestContext};
 use crate::error_code::ErrorCode;
-use crate::partition_lookup::{CONCURRENT_READS_MAX, LEADER_EPOCH};
+use crate::partition_lookup::CONCURRENT_READS_MAX;
 use crate::settings::{AUTO_CREATE_TOPICS, BooleanSetting, DEFAULT_PARTITIONS, PartitionCount};
 use crate::topic_id::{NO_TOPIC_UUID, find_topics_by_uuid, topic_uuid, uuid_of_id};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -95,6 +95,7 @@ struct ListedTopic {
     name: Box<str>,
     id: u64,
     partitions: u32,
+    leader_epoch: i32,
     operations: i32,
     error_code: ErrorCode,
 }
@@ -112,6 +113,7 @@ impl ListedTopic {
     fn describe(&self, view: &BrokerClusterView) -> TopicMetadata {
         let mut topic = Topic::default();
         (topic.name, topic.partitions) = (self.name.to_string(), self.partitions);
+        topic.leader_epoch = self.leader_epoch;
         TopicMetadata {
             error_code: self.error_code,
             name: Some(self.name.to_string()),
@@ -132,11 +134,12 @@ pub(crate) async fn metadata(
     let has_operations = request.include_topic_authorized_operations;
     let mut listed = Vec::new();
     let mut list = |name: &str, found: Result<&Topic, ErrorCode>| {
-        let (id, partitions) = found.map_or((0, 0), |topic| (topic.id, topic.partitions));
+        let (id, partitions, leader_epoch) =
+            found.map_or((0, 0, 0), |topic| (topic.id, topic.partitions, topic.leader_epoch));
         let operations =
             if has_operations && found.is_ok() { topic_operations(context, name) } else { NOT_REQUESTED };
         let error_code = found.err().unwrap_or(ErrorCode::None);
-        let topic = ListedTopic { name: name.into(), id, partitions, operations, error_code };
+        let topic = ListedTopic { name: name.into(), id, partitions, leader_epoch, operations, error_code };
         let bytes = topic.held_bytes();
         listed.push(topic);
         bytes
@@ -368,7 +371,7 @@ fn describe_partition(
         error_code: if leader.is_some() { ErrorCode::None } else { ErrorCode::LeaderNotAvailable },
         partition_index,
         leader_id: leader.unwrap_or(-1),
-        leader_epoch: LEADER_EPOCH,
+        leader_epoch: partition.topic.leader_epoch,
         replica_nodes,
         isr_nodes,
         offline_replicas,
@@ -425,6 +428,7 @@ mod tests {
             name: id.to_string().into(),
             id: 1,
             partitions: 1,
+            leader_epoch: 0,
             operations: 0,
             error_code: ErrorCode::None,
         };

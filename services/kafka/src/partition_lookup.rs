@@ -4,10 +4,7 @@ use crate::codec::message;
 use crate::context::{RequestContext, TopicClientRole};
 use crate::error_code::ErrorCode;
 use service_partitions::{Isolation, Partition, check_topic_name};
-
-/// The epoch of every leader. Kafka's clients use epochs to detect a log that a new leader has truncated. Here only committed
-/// records are ever visible, so a partition has one epoch for life.
-pub(crate) const LEADER_EPOCH: i32 = 0;
+use std::cmp::Ordering;
 
 /// How many topics or partitions of one request are read at once.
 pub(crate) const CONCURRENT_READS_MAX: usize = 32;
@@ -46,10 +43,11 @@ impl<'a> PartitionLookup<'a> {
             self.outage = Some(ErrorCode::NotLeaderOrFollower);
         }
         self.outage.map_or(Ok(()), Err)?;
-        match leader_epoch {
-            -1 | LEADER_EPOCH => partition,
-            1.. => partition.and(Err(ErrorCode::UnknownLeaderEpoch)),
-            _ => partition.and(Err(ErrorCode::FencedLeaderEpoch)),
+        let partition = partition?;
+        match leader_epoch.cmp(&partition.topic.leader_epoch) {
+            Ordering::Greater => Err(ErrorCode::UnknownLeaderEpoch),
+            Ordering::Less if leader_epoch != -1 => Err(ErrorCode::FencedLeaderEpoch),
+            _ => Ok(partition),
         }
     }
 

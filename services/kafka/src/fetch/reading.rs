@@ -6,10 +6,11 @@
 use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
 use crate::partition_lookup::CONCURRENT_READS_MAX;
+use bytes::BytesMut;
 use futures_util::future::join_all;
 use service_host::Reservation;
 use service_partitions::{
-    Error, FetchedBatches, Isolation, Log, Partition, PartitionBounds, reserve_for_batches,
+    Error, FetchedBatches, Isolation, Log, Partition, PartitionBounds, reserve_for_batches, set_leader_epoch,
 };
 use service_recipes::stable_hash;
 use tokio::time::Instant;
@@ -85,7 +86,14 @@ impl FetchCursor {
     async fn read(&self, log: &Log, bytes_left: usize) -> Result<FetchedBatches, ErrorCode> {
         let bytes_max = self.bytes_max.min(bytes_left);
         let fetch = log.fetch(&self.partition, self.bounds?, self.offset, bytes_max, self.isolation);
-        Ok(log.unless_down(&self.partition, fetch).await??)
+        let mut fetched = log.unless_down(&self.partition, fetch).await??;
+        // Stored batches have the epoch 0. A consumer validates its position by the epoch of its last batch.
+        if let epoch @ 1.. = self.partition.topic.leader_epoch {
+            let mut batches = BytesMut::from(fetched.batches);
+            set_leader_epoch(&mut batches, epoch).map_err(Error::from)?;
+            fetched.batches = batches.freeze();
+        }
+        Ok(fetched)
     }
 }
 

@@ -49,12 +49,15 @@ pub(crate) fn plan_eviction(
 ) -> Result<Option<(String, Vec<KeyStep>)>, proto::Error> {
     let mut record = decode(value).map_err(proto::IntoError::into_error)?;
     let summary = &mut record.summary;
-    let is_reading = summary.state != GroupState::Empty
-        && (record.consumer.is_some() || summary.protocol_type == CONSUMER)
-        && [restore.destination.name, ANY_TOPIC].iter().any(|name| summary.topics.contains(*name));
-    let is_outdated = moved.contains(&record.group_id) || (is_reading && restore.replaces_records());
+    let (fence, is_moved) = (key(FENCES, &record.group_id), moved.contains(&record.group_id));
+    let unchanged = KeyStep::require(SPACE, fence.clone(), Some(record.fencing_token.clone().into()));
+    let has_consumers = summary.state != GroupState::Empty
+        && (record.consumer.is_some() || summary.protocol_type == CONSUMER);
+    let uses_topic = [restore.destination.name, ANY_TOPIC].iter().any(|name| summary.topics.contains(*name));
+    let is_outdated = uses_topic && (is_moved || (has_consumers && restore.replaces_records()));
     if !is_outdated {
-        return Ok(None);
+        // A group that gets offsets in a copy of its topic goes on reading the original.
+        return Ok(is_moved.then(|| (record.group_id, vec![unchanged])));
     }
     (summary.state, summary.protocol, summary.leader) = (GroupState::Empty, None, None);
     summary.generation = summary.generation.saturating_add(1);
@@ -63,10 +66,9 @@ pub(crate) fn plan_eviction(
         consumer.members.clear();
     }
     record.written_ms = restore.destination.view.time().cluster_ms;
-    let old_token = std::mem::replace(&mut record.fencing_token, format!("{:032x}", rand::random::<u128>()));
-    let fence = key(FENCES, &record.group_id);
+    record.fencing_token = format!("{:032x}", rand::random::<u128>());
     let steps = vec![
-        KeyStep::require(SPACE, fence.clone(), Some(old_token.into())),
+        unchanged,
         KeyStep::write(SPACE, fence, Some(record.fencing_token.clone().into())),
         KeyStep::write(SPACE, routing_key(&record.group_id), Some(record.encode().into())),
     ];

@@ -1,6 +1,7 @@
 //! Creates, changes and deletes topics. Each is one transaction over the topic's record and its partitions' heads and tails.
 
 use crate::config::TopicConfig;
+use crate::epochs::LeaderEpochHistory;
 use crate::error::Error;
 use crate::keys;
 use crate::producer::PRODUCER_TTL;
@@ -35,6 +36,8 @@ struct TopicRecord {
     has_group_index: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     defaults_to_timestamp_retention: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    leader_epoch: Option<i32>,
 }
 
 pub(crate) fn encode_topic(topic: &Topic) -> String {
@@ -44,6 +47,7 @@ pub(crate) fn encode_topic(topic: &Topic) -> String {
         config: topic.config.clone(),
         owner: topic.owner.clone(),
         is_reserved: topic.is_reserved,
+        leader_epoch: (topic.leader_epoch > 0).then_some(topic.leader_epoch),
         has_group_index: topic.has_group_index,
         defaults_to_timestamp_retention: topic.defaults_to_timestamp_retention,
     })
@@ -59,6 +63,7 @@ pub(crate) fn decode_topic(name: &str, value: &[u8]) -> Result<Arc<Topic>, Error
         config: record.config,
         owner: record.owner,
         is_reserved: record.is_reserved,
+        leader_epoch: record.leader_epoch.unwrap_or(0),
         has_group_index: record.has_group_index,
         defaults_to_timestamp_retention: record.defaults_to_timestamp_retention,
     }))
@@ -162,7 +167,9 @@ pub(crate) async fn create_topic(store: &LogStore, wanted: Topic) -> Result<Arc<
     check_partition_count(wanted.partitions)?;
     let has_group_index = store.has_group_charges()?;
     let (id, defaults_to_timestamp_retention) = (new_topic_id(store), store.has_backdated_entries()?);
-    let topic = Arc::new(Topic { id, has_group_index, defaults_to_timestamp_retention, ..wanted });
+    let leader_epoch = LeaderEpochHistory::read(store, &wanted.name).await?.latest();
+    let topic =
+        Arc::new(Topic { id, leader_epoch, has_group_index, defaults_to_timestamp_retention, ..wanted });
     let name = &topic.name;
     let key = keys::topic(name);
     let transaction = create_partitions(store, &topic, topic.all_partitions().collect())

@@ -22,7 +22,7 @@ use crate::keys::{self, SPACE};
 use bytes::Bytes;
 use client::log::{OffsetKey, SPACE as OFFSETS_SPACE};
 use futures_util::{TryFutureExt, TryStreamExt};
-use listing::RecordFormatter;
+use listing::{GROUP_ITEMS, RecordFormatter};
 use service_host::dataset::{
     DataFuture, DataStream, DataView, DatasetKind, DatasetRestore, DatasetWriter, Item, Selection,
 };
@@ -79,6 +79,13 @@ impl DatasetKind for TopicKind {
                 .try_flatten_stream()
                 .err_into(),
         )
+    }
+
+    fn rename_metadata(&self, item: Item, source: &Selection, destination: &Selection) -> Item {
+        let Some(group) = item.name.strip_prefix(GROUP_ITEMS.as_bytes()) else { return item };
+        let group =
+            groups::rename_group(&String::from_utf8_lossy(group), &source.dataset, &destination.dataset);
+        Item { name: format!("{GROUP_ITEMS}{group}").into(), ..item }
     }
 
     fn check_restore<'a>(&'a self, restore: &'a DatasetRestore<'a>) -> DataFuture<'a, Vec<String>> {

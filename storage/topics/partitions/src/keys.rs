@@ -15,6 +15,7 @@
 //! | `data/<topic id>/{tag}/conflict` | the last append that lost against another node's; expires |
 //! | `purge/{topics}/<topic id>` | a deleted topic whose data is not gone yet |
 //! | `staged/{topics}/<name>` | a topic that a restore [is building](crate::staging), as JSON; level 5 |
+//! | `epochs/{topics}/<name>` | the [leader epochs](crate::epochs) of a name that was restored, as JSON; level 5 |
 //! | `deleted/{topics}/<name>` | when a topic of this name was last deleted; expires |
 //! | `created/{topics}` | the id of the topic that was created last; expires; level 4 |
 //! | `producer-id/<id>` | a recently issued producer id; expires |
@@ -53,6 +54,10 @@ pub(crate) fn purge(topic_id: u64) -> String {
 
 pub(crate) fn staged(name: &str) -> String {
     format!("{STAGED}{name}")
+}
+
+pub(crate) fn epochs(name: &str) -> String {
+    format!("epochs/{{topics}}/{name}")
 }
 
 pub(crate) fn deleted(name: &str) -> String {

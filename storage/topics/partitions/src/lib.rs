@@ -46,6 +46,7 @@ mod data_kind;
 mod dataset;
 mod dedup_scope;
 mod entry;
+mod epochs;
 mod error;
 mod group_index;
 mod group_quota;

@@ -6,6 +6,7 @@ use crate::append_watch::{AppendWatch, AppendWatchers};
 use crate::appender::PartitionAppenders;
 use crate::config::TopicConfig;
 use crate::dedup_scope::DedupScope;
+use crate::epochs::LeaderEpochHistory;
 use crate::error::Error;
 use crate::group_index::GroupIndex;
 use crate::group_quota::GroupQuota;
@@ -212,6 +213,13 @@ impl Log {
             // The topic may just have grown.
             Err(_) => Partition::new(self.fresh_topic(topic).await?, index),
         }
+    }
+
+    /// The offset up to which the partition is as it was in a past [leader epoch](Topic::leader_epoch).
+    #[doc(hidden)]
+    pub async fn epoch_end_offset(&self, partition: &Partition, epoch: i32) -> Result<u64, Error> {
+        let history = LeaderEpochHistory::read(&self.store, &partition.topic.name).await?;
+        Ok(history.end_offset(epoch, partition.index).unwrap_or(0))
     }
 
     /// All topics, by name.

@@ -31,6 +31,8 @@ pub struct Topic {
     pub owner: Option<String>,
     /// Whether only its owner can find it so far.
     pub is_reserved: bool,
+    /// Kafka's leader epoch of all its partitions. It rises when a restore replaces the records.
+    pub leader_epoch: i32,
     /// False for a topic of format level 3 whose groups have not been indexed yet.
     pub(crate) has_group_index: bool,
     /// What `retention.basis=auto` means. False for a topic of format level 3, from which an upgrade must delete nothing sooner.

@@ -21,6 +21,17 @@ pub(crate) const CONTROL: u16 = 1 << 5;
 /// The base timestamp is the time from which compaction may remove the batch's tombstones (KIP-534).
 pub(crate) const DELETE_HORIZON: u16 = 1 << 6;
 
+/// Sets the partition leader epoch of consecutive batches. Their checksums do not cover it.
+#[doc(hidden)]
+pub fn set_leader_epoch(mut batches: &mut [u8], epoch: i32) -> Result<(), BatchError> {
+    while !batches.is_empty() {
+        let (_, size) = BatchHeader::read(batches)?;
+        batches[LEADER_EPOCH_AT..MAGIC_AT].copy_from_slice(&epoch.to_be_bytes());
+        batches = &mut batches[size..];
+    }
+    Ok(())
+}
+
 /// The fields of a batch that do not follow from its bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BatchHeader {

@@ -8,7 +8,7 @@ use futures_util::TryStreamExt;
 use serde::Deserialize;
 use service_host::LoweredOffset;
 use service_host::dataset::DataView;
-use service_host::topic_attachment::{KeyStep, TopicRestore, TopicWritePlan, TopicWriteSubject};
+use service_host::topic_attachment::{KeyStep, TopicRestore, TopicWritePlan, TopicWriteSubject, ViewedTopic};
 use service_recipes::from_json;
 use std::collections::BTreeMap;
 
@@ -43,6 +43,36 @@ pub(super) async fn read_groups(
     Ok(groups)
 }
 
+/// The name of a group whose topic passes to another application, as from `shop.orders` to `staging.orders`. That one's tokens
+/// cannot use the groups `shop` and `shop.*`.
+pub(super) fn rename_group(group: &str, source: &str, destination: &str) -> String {
+    if let (Some((old, topic)), Some((new, same))) = (source.split_once('.'), destination.split_once('.'))
+        && topic == same
+        && let Some(rest) = group.strip_prefix(old).filter(|rest| rest.is_empty() || rest.starts_with('.'))
+    {
+        return format!("{new}{rest}");
+    }
+    group.to_owned()
+}
+
+/// The backup's groups, by their names in the topic `destination`.
+pub(super) async fn read_renamed_groups(
+    source: ViewedTopic<'_>,
+    destination: &str,
+) -> Result<BTreeMap<String, GroupOffsets>, Error> {
+    let mut renamed = BTreeMap::new();
+    for (group, offsets) in read_groups(source.view, source.name, &[source.id]).await? {
+        let name = rename_group(&group, source.name, destination);
+        if renamed.insert(name.clone(), offsets).is_some() {
+            return Err(Error::InvalidName(format!(
+                "two groups of the topic {} would be called {name}: choose another name with --as",
+                source.name
+            )));
+        }
+    }
+    Ok(renamed)
+}
+
 /// As in `0:17,1:4`.
 pub(super) fn describe_offsets(offsets: &GroupOffsets) -> String {
     let described =
@@ -56,13 +86,18 @@ pub(super) fn describe_offsets(offsets: &GroupOffsets) -> String {
 /// Gives each group the backup's offsets. Returns the groups that get any.
 pub(super) async fn plan_groups(
     restore: &TopicRestore<'_>,
+    [source_epoch, destination_epoch]: [i32; 2],
     plan: &mut TopicWritePlan,
 ) -> Result<Vec<String>, Error> {
     let TopicRestore { source, destination, .. } = restore;
     let Some(topic_id) = destination.id else { return Ok(Vec::new()) };
-    let mut wanted = read_groups(source.view, source.name, &[source.id]).await?;
+    let mut wanted = read_renamed_groups(*source, destination.name).await?;
     for StoredOffset { committed, .. } in wanted.values_mut().flat_map(BTreeMap::values_mut) {
         committed.committed_ms = restore.gap.shift_unix_ms(committed.committed_ms);
+        // An offset that was outdated in the backup keeps its epoch, so that its next consumer validates it.
+        if !(0..source_epoch.min(destination_epoch)).contains(&committed.leader_epoch) {
+            committed.leader_epoch = destination_epoch;
+        }
     }
     let mut current =
         read_groups(destination.view, destination.name, &[restore.previous_id, destination.id]).await?;

@@ -19,6 +19,8 @@ use std::rc::Rc;
 /// A longer text of metadata is not repeated in listings.
 const SUMMARY_BYTES_MAX: usize = 80;
 
+pub(super) const GROUP_ITEMS: &str = "group/";
+
 pub(super) type RecordFormatter = fn(u32, u64, Record) -> String;
 type LogStream<'a, T> = LocalBoxStream<'a, Result<T, Error>>;
 
@@ -88,7 +90,7 @@ async fn describe(
         let settings = json!({"partitions": topic.partitions, "config": topic.config, "owner": topic.owner});
         items.push(("settings".to_owned(), settings.to_string()));
         for (group, offsets) in read_groups(stored.view, stored.name, &[Some(topic.id)]).await? {
-            items.push((format!("group/{group}"), describe_offsets(&offsets)));
+            items.push((format!("{GROUP_ITEMS}{group}"), describe_offsets(&offsets)));
         }
     }
     for ((index, entry), value) in &stored.undelivered {

@@ -1,5 +1,6 @@
 //! Decides whether a restore replaces a topic's records, and refuses one that would lose any without `--replace`.
 
+use super::groups::read_renamed_groups;
 use super::records::RecordCursor;
 use super::stored_topic::{Attachments, StoredTopic};
 use crate::error::Error;
@@ -49,6 +50,9 @@ pub(super) async fn compare_topics<'a>(
     let source = StoredTopic::read(restore.backup, attachments, &restore.source.dataset).await?;
     let current = StoredTopic::read(restore.cluster, attachments, name).await?;
     check_request(restore, &source, &current)?;
+    if source.name != current.name {
+        read_renamed_groups(source.viewed(), name).await?;
+    }
     let mut end_offsets = Vec::new();
     for index in 0..source.partition_count() {
         end_offsets.push(source.require_partition(index).await?.state.head.end_offset);
@@ -71,7 +75,7 @@ pub(super) async fn compare_topics<'a>(
     };
     if needs_rebuild && current.topic.is_some() {
         warnings.push(format!(
-            "the topic {name} gets a new id: restart consumers that keep their own positions; members of Kafka groups rejoin by themselves"
+            "the topic {name} gets a new id: restart consumers that are in no group and do not check leader epochs"
         ));
     }
     Ok(TopicComparison { source, current, end_offsets, needs_rebuild, unchanged_heads, warnings })

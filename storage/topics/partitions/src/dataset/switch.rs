@@ -5,6 +5,7 @@ use super::groups::plan_groups;
 use super::stored_topic::{Attachments, view_topic};
 use super::strategy::{TopicComparison, compare_topics, newer_records_refusal};
 use crate::catalog::{ATTEMPTS_MAX, contended, decode_topic, deletion, encode_topic, new_topic_id};
+use crate::epochs::LeaderEpochHistory;
 use crate::error::Error;
 use crate::group_index::{GroupIndex, charge_key};
 use crate::keys::{self, SPACE};
@@ -81,6 +82,9 @@ impl TopicRestorer<'_> {
     /// Keeps the records. It also finishes a run that was interrupted after its switch.
     async fn update(&mut self, wanted: &Topic, current: &Topic) -> Result<(), Error> {
         let (Some(listed), unchanged) = self.read_listed().await? else { return Err(contended(self.name)) };
+        if listed.id != current.id {
+            return Err(contended(self.name));
+        }
         let topic =
             Topic { config: wanted.config.clone(), owner: wanted.owner.clone(), ..Topic::clone(&listed) };
         if topic != *listed {
@@ -98,16 +102,19 @@ impl TopicRestorer<'_> {
     async fn rebuild(&mut self, wanted: &Topic) -> Result<(), Error> {
         self.writer.ensure_space(SPACE, SPACE).await?;
         let (staged, store) = (self.stage(wanted).await?, self.store.clone());
+        let mut epochs = LeaderEpochHistory::read(&store, self.name).await?;
+        epochs.begin_epoch(wanted.leader_epoch, &self.compared.end_offsets);
         let topic = Arc::new(Topic {
             name: staged.name.clone(),
             id: staged.id,
+            leader_epoch: epochs.latest(),
             has_group_index: true,
             ..wanted.clone()
         });
         let copier = TopicCopier { store: &store, writer: self.writer, staged: &staged };
         let states = copier.copy_partitions(&self.compared.source, &topic).await?;
         for attempt in 0..ATTEMPTS_MAX {
-            if self.try_switch(copier, &topic, &states, attempt < ATOMIC_ATTEMPTS_MAX).await? {
+            if self.try_switch(copier, &topic, &states, &epochs, attempt < ATOMIC_ATTEMPTS_MAX).await? {
                 self.write_remaining(Some(&topic)).await?;
                 return self.release_staged().await;
             }
@@ -170,6 +177,7 @@ impl TopicRestorer<'_> {
         copier: TopicCopier<'_>,
         topic: &Arc<Topic>,
         states: &[PartitionState],
+        epochs: &LeaderEpochHistory,
         includes_consumers: bool,
     ) -> Result<bool, Error> {
         let (old, unchanged) = self.read_listed().await?;
@@ -197,6 +205,7 @@ impl TopicRestorer<'_> {
         let mut switch = record_creation(&self.store, copier.transaction(), topic.id)?
             .when(&key, unchanged)
             .put(&key, encode_topic(topic))
+            .put(keys::epochs(self.name), to_json(epochs))
             .put(keys::staged(self.name), to_json(&listed));
         for (key, unchanged) in &self.compared.unchanged_heads {
             switch = switch.when(key, *unchanged);
@@ -275,7 +284,8 @@ impl TopicRestorer<'_> {
             gap: &self.writer.target().gap,
         };
         let mut plan = TopicWritePlan::default();
-        let groups = plan_groups(&restore, &mut plan).await?;
+        let epochs = [source.topic.as_deref(), topic].map(|topic| topic.map_or(0, |it| it.leader_epoch));
+        let groups = plan_groups(&restore, epochs, &mut plan).await?;
         self.plan_undelivered(&mut plan);
         plan.steps.retain(|subject, _| !self.done.contains(subject));
         for attachment in self.attachments {

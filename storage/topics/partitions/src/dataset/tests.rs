@@ -59,6 +59,8 @@ struct TestCluster {
     node: EmbeddedNode,
     client: Client,
     log: Log,
+    /// The topic that is backed up.
+    source: &'static str,
 }
 
 fn kind() -> TopicKind {
@@ -80,7 +82,7 @@ impl TestCluster {
         let node =
             EmbeddedNode::start(Box::new(IdleService(slot.clone())), EmbeddedNodeOptions::default()).await;
         let client = slot.get().unwrap().space(SPACE);
-        let cluster = Self { log: Log::new(&client, &node.client, None), node, client };
+        let cluster = Self { log: Log::new(&client, &node.client, None), node, client, source: "t" };
         cluster.log.create_topic("t", partitions, TopicConfig::default()).await.unwrap();
         cluster.append(batch("a")).await;
         cluster.append(batch("b")).await;
@@ -97,11 +99,11 @@ impl TestCluster {
     }
 
     async fn commit(&self, group: &str, offset: u64) {
-        let value = CommittedOffset::new(self.partition("t").await.topic.id, offset, 0).encode();
+        let value = CommittedOffset::new(self.partition(self.source).await.topic.id, offset, 0).encode();
         self.client
             .space(OFFSETS_SPACE)
             .transaction()
-            .put(offset_key(group, "t", 0), value)
+            .put(offset_key(group, self.source, 0), value)
             .commit()
             .await
             .unwrap();
@@ -127,7 +129,7 @@ impl TestCluster {
 
     async fn backup(&self) -> MemoryView {
         let mut view = MemoryView::snapshot(&self.client, SPACES).await;
-        view.retain_needed(&kind(), Some(&select("t")));
+        view.retain_needed(&kind(), Some(&select(self.source)));
         view
     }
 
@@ -157,7 +159,7 @@ impl TestCluster {
         replaces: bool,
         writer: RecordingWriter,
     ) -> Result<usize, Error> {
-        let (kind, source, destination, client) = (kind(), &select("t"), &select(name), &self.client);
+        let (kind, source, destination, client) = (kind(), &select(self.source), &select(name), &self.client);
         let cluster: &dyn DataView = &ClientView::new(client, SPACES).await;
         let changes =
             &MemoryChanges::compare(&kind, (backup, source), (cluster, destination), replaces).await;
@@ -302,4 +304,41 @@ async fn the_widest_topic_is_replaced() {
     cluster.append(batch("c")).await;
     cluster.restore(&backup, "t", true).await.unwrap();
     assert_eq!(cluster.describe("t").await, "ab g=1");
+}
+
+/// A restore ends the leader epoch at the restored end, and no deletion lowers the epoch.
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_epochs_only_rise() {
+    let cluster = TestCluster::start(1).await;
+    let backup = cluster.backup().await;
+    for epoch in 0..2 {
+        cluster.restore(&MemoryView::default(), "t", true).await.unwrap();
+        assert_eq!(
+            cluster.log.create_topic("t", 1, TopicConfig::default()).await.unwrap().leader_epoch,
+            epoch
+        );
+        cluster.restore(&backup, "t", true).await.unwrap();
+        cluster.append(batch("c")).await;
+        let partition = cluster.partition("t").await;
+        assert_eq!(partition.topic.leader_epoch, epoch + 1);
+        assert_eq!(cluster.log.epoch_end_offset(&partition, epoch).await.unwrap(), 2);
+    }
+}
+
+/// An application's groups take its new name, compare as restored, and never overwrite another group of the backup.
+#[tokio::test(flavor = "multi_thread")]
+async fn groups_follow_their_application() {
+    let cluster = TestCluster { source: "shop.t", ..TestCluster::start(1).await };
+    cluster.log.create_topic("shop.t", 1, TopicConfig::default()).await.unwrap();
+    for group in ["shop.g", "shopper.g"] {
+        cluster.commit(group, 0).await;
+    }
+    let backup = cluster.backup().await;
+    cluster.restore(&backup, "staging.t", false).await.unwrap();
+    let topic = cluster.partition("staging.t").await.topic;
+    for (group, count) in [("staging.g", 1), ("shopper.g", 1), ("shop.g", 0)] {
+        assert_eq!(cluster.log.groups().offsets(&topic, group).await.unwrap().len(), count, "{group}");
+    }
+    assert_eq!(cluster.restore(&backup, "staging.t", true).await.unwrap(), 0);
+    assert!(cluster.restore(&backup, "shopper.t", false).await.unwrap_err().message.contains("two groups"));
 }
