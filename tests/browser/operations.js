@@ -1,5 +1,5 @@
 // @ts-check
-// Browser tests of the console's frame, search, Connect, Nodes and Access: node operations.js BINARY.
+// Browser tests of the console's frame, search, Connect, Backups, Nodes and Access: node operations.js BINARY.
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
@@ -102,6 +102,28 @@ test("navigation, search and Connect", BOUNDED, async (t) => {
     await sidebar.getByRole("link", { name: "Nodes" }).click();
     await page.getByRole("heading", { name: "Raft groups" }).waitFor();
   });
+  assert.deepEqual(faults, []);
+});
+
+test("Backups lists the points and previews a restore", BOUNDED, async (t) => {
+  const cluster = await dev(t, ["--nodes", "1", "--only", "console"]);
+  const folder = await mkdtemp(join(tmpdir(), "flotilla-browser-"));
+  t.after(() => rm(folder, { recursive: true, maxRetries: 5 }));
+  const { page, faults } = await open(`${cluster.url(1)}/backups`);
+  await page.getByText("The nodes record no restore points").waitFor();
+  await audit(page, "backups-empty");
+
+  const key = `/v1/kv/${encodeURIComponent(MARKUP)}`;
+  await cluster.api("PUT", key, "old");
+  await cluster.sh(`flotilla restore-point schedule create ${folder} --every 1h`);
+  await page.getByRole("link", { name: "Choose" }).first().click();
+  await page.waitForURL(/at=/);
+  await audit(page, "backups");
+  await cluster.api("PUT", key, "newer");
+  await page.getByLabel("Only this key").fill(MARKUP);
+  await page.getByRole("button", { name: "Preview" }).click();
+  await page.getByRole("region", { name: "To change" }).getByText(MARKUP).first().waitFor();
+  await audit(page, "backups-preview");
   assert.deepEqual(faults, []);
 });
 

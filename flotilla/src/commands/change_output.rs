@@ -10,7 +10,12 @@ use key_files::KeyValueLineJson;
 use serde_json::{Value, json};
 use service_cli::Failure;
 use service_cli::output::{OutputFormat, write_line};
+use service_host::backup_reader::{PreviewedChanges, PreviewedItem, RestorePreview};
 use service_host::dataset::{ChangeList, Expiry, Item, ItemChange, ItemClass};
+
+/// A summary has this many created items, and as many changed and deleted ones.
+const SUMMARY_ITEMS_MAX: usize = 20;
+const SUMMARY_TEXT_CHARS_MAX: usize = 300;
 
 /// Prints every change, and then the totals.
 pub(crate) async fn print_changes(comparison: &Comparison, output: OutputFormat) -> Result<(), Failure> {
@@ -22,6 +27,50 @@ pub(crate) async fn print_changes(comparison: &Comparison, output: OutputFormat)
     }
     let totals = comparison.totals();
     Ok(output.write_text_or_json(totals, json!({"totals": totals}))?)
+}
+
+/// The totals and the first changes, for the console.
+pub(crate) async fn summarize_changes(comparison: &Comparison) -> Result<RestorePreview, Failure> {
+    let totals = comparison.totals();
+    let [mut created, mut changed, mut deleted] = [totals.created, totals.changed, totals.deleted]
+        .map(|count| PreviewedChanges { items: count.items, bytes: count.bytes, first: Vec::new() });
+    for dataset in &comparison.datasets {
+        let mut changes = dataset.read_changes();
+        while let Some(change) = changes.try_next().await.map_err(|error| into_failure(error.into()))? {
+            let first = match (&change.current, &change.wanted) {
+                (None, _) => &mut created.first,
+                (_, None) => &mut deleted.first,
+                _ => &mut changed.first,
+            };
+            if first.len() < SUMMARY_ITEMS_MAX {
+                first.push(summarize_change(&dataset.pair, &change));
+            }
+        }
+    }
+    Ok(RestorePreview {
+        created,
+        changed,
+        deleted,
+        unchanged_items: totals.unchanged.items,
+        ..RestorePreview::default()
+    })
+}
+
+fn summarize_change(
+    dataset: &DatasetPair,
+    ItemChange { name, wanted, current }: &ItemChange,
+) -> PreviewedItem {
+    let shorten = |text: String| match text.char_indices().nth(SUMMARY_TEXT_CHARS_MAX) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text,
+    };
+    let class = wanted.as_ref().or(current.as_ref()).map(|item| item.class).unwrap_or_default();
+    PreviewedItem {
+        dataset: shorten(dataset.to_string()),
+        name: shorten(format_name(class, name)),
+        before: current.as_ref().map(describe_item).map(shorten),
+        after: wanted.as_ref().map(describe_item).map(shorten),
+    }
 }
 
 /// One line of a listing.

@@ -12,8 +12,8 @@ use crate::commands::space::set_rules_command;
 use crate::commands::token::read_recovery_key;
 use clap::Args;
 use flotilla_backup::{
-    Context, REVISIONS_ABOVE_MAX, Restore, RestoreOptions, fetch_scheduled_destination, preview_restore,
-    restore_only_signing_key,
+    Context, REVISIONS_ABOVE_MAX, Restore, RestoreOptions, RestorePreviewReport, fetch_scheduled_destination,
+    preview_restore, restore_only_signing_key,
 };
 use serde_json::json;
 use service_cli::arguments::parse_duration;
@@ -134,6 +134,13 @@ pub(crate) struct RestoreArgs {
 }
 
 impl RestoreArgs {
+    /// What `--dry-run` finds.
+    pub(crate) async fn compare_with_cluster(&self) -> Result<RestorePreviewReport, Failure> {
+        let context = command_context(&self.nodes, TerminalObserver::default());
+        let options = self.to_options(&context).await?;
+        preview_restore(&context, &options).await.map_err(into_failure)
+    }
+
     async fn to_options(&self, context: &Context) -> Result<RestoreOptions, Failure> {
         let selectors = self.selection.to_selectors(self.new_name.clone())?;
         let address = match &self.folder {

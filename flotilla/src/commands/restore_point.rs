@@ -2,6 +2,7 @@
 
 mod arguments;
 mod listing;
+mod preview;
 mod record;
 mod schedule;
 
@@ -27,6 +28,9 @@ enum RestorePointCommand {
     List(listing::ListArgs),
     /// Show the last point, and set the schedule by which the nodes record
     Schedule(schedule::ScheduleArgs),
+    /// Summarize a dry run of `flotilla restore` for the console
+    #[command(hide = true)]
+    Preview(Box<preview::PreviewArgs>),
 }
 
 /// Runs the command.
@@ -35,5 +39,6 @@ pub(crate) async fn run(args: RestorePointArgs) -> Result<(), Failure> {
         RestorePointCommand::Record(args) => record::run(args).await,
         RestorePointCommand::List(args) => listing::run(args).await,
         RestorePointCommand::Schedule(args) => schedule::run(args).await,
+        RestorePointCommand::Preview(args) => preview::run(args).await,
     }
 }

@@ -7,10 +7,13 @@ mod point_node;
 mod point_process;
 mod point_schedule;
 mod process;
+mod reader;
+mod reader_process;
 mod turns;
 
 pub(crate) use point_process::RecorderMessage;
 pub(crate) use process::{BackupLauncher, DAMAGED_EXIT_CODE};
+pub(crate) use reader::ChildBackupReader;
 
 use common::backoff::Backoff;
 use kvserver::NodeApi;

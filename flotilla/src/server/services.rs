@@ -7,7 +7,7 @@ mod pause_store;
 
 pub(crate) use chunk_storage::ChunkStorageCell;
 
-use crate::server::backup_runner::BackupLauncher;
+use crate::server::backup_runner::{BackupLauncher, ChildBackupReader};
 use crate::server::trace_export::TraceExportConfig;
 use chunk_storage::chunk_environment;
 use client::Credentials;
@@ -77,6 +77,7 @@ pub(crate) fn create_service_hooks(
         playground,
         access,
         tls,
+        backups,
         ..
     } = surroundings;
     let node = config.node;
@@ -124,6 +125,7 @@ pub(crate) fn create_service_hooks(
             .with_lost_values(lost_values)
             .with_pause_store(Arc::new(ControllerPauseStore(service.clone())))
             .with_inspector(Arc::new(inspector::NodeApiInspector(service.clone())))
+            .with_backup_reader(Arc::new(ChildBackupReader::new(node, service.clone(), backups)))
             .with_cut_off_signal(service.cut_off_signal())
             .with_request_memory(service.request_memory())
             .with_clock_skew(clock_skew)

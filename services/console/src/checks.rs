@@ -4,7 +4,7 @@
 mod cluster;
 mod report;
 
-pub(crate) use cluster::BackupStatus;
+pub(crate) use cluster::{BackupStatus, get_json};
 pub(crate) use report::{ListedProblem, ProblemReport};
 
 use crate::cached_check::{CachedCheck, CheckResult};

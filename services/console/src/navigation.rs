@@ -5,12 +5,13 @@ use maud::{Markup, html};
 use service_host::{NavGroup, ServiceConsolePage};
 
 /// They come first in their groups.
-const OWN_PAGES: [(NavGroup, &str, &str); 7] = [
+const OWN_PAGES: [(NavGroup, &str, &str); 8] = [
     (NavGroup::Cluster, "/", "Overview"),
     (NavGroup::Cluster, "/nodes", "Nodes"),
     (NavGroup::Cluster, "/shards", "Shards"),
     (NavGroup::Cluster, "/connect", "Connect"),
     (NavGroup::Cluster, "/access", "Access"),
+    (NavGroup::Cluster, "/backups", "Backups"),
     (NavGroup::Data, "/keys", "Keys"),
     (NavGroup::Data, "/locks", "Locks and leases"),
 ];

@@ -1,6 +1,7 @@
 //! The content of the pages, one module each.
 
 pub(crate) mod access;
+pub(crate) mod backups;
 pub(crate) mod connect;
 pub(crate) mod keys;
 pub(crate) mod locks;

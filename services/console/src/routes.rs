@@ -4,7 +4,7 @@ use crate::assets::serve_asset;
 use crate::context::ConsoleContext;
 use crate::form::FormFields;
 use crate::page_response::show_service_page;
-use crate::pages::{access, connect, keys, locks, nodes, search};
+use crate::pages::{access, backups, connect, keys, locks, nodes, search};
 use crate::{live, log_collector, sign_in};
 use axum::extract::Query;
 use axum::http::header::ACCEPT;
@@ -51,6 +51,14 @@ pub(crate) fn page_routes(desk: &ConsoleContext) -> Routes {
         .route("GET /nodes", Read, nodes::show, "getNodes", "Zones, replicas and moves")
         .route("GET /connect", Read, connect::show, "getConnect", "The addresses of all endpoints")
         .route("GET /access", Read, access::show, "getAccess", "Tokens and the audit log, for admins")
+        .route("GET /backups", Read, backups::show, "getBackups", "Backups and restore points, for admins")
+        .route(
+            "GET /backups/preview",
+            Read,
+            backups::show_preview,
+            "getRestorePreview",
+            "What a restore would change, for admins",
+        )
         .route("GET /search", Read, search::show, "getSearch", "Find things by name")
         .route("GET /log", Read, show_service_page, "getLog", "The nodes' log; browsers are redirected");
     keys::add_routes(locks::add_routes(routes))

@@ -1,6 +1,7 @@
 //! `flotilla restore-point list`.
 
 use crate::commands::admin::connector::command_context;
+use crate::commands::backup::schedule::terminate_with_parent;
 use crate::commands::backup::storage::resolve_address;
 use crate::commands::backup_error::into_failure;
 use crate::commands::observer::TerminalObserver;
@@ -15,6 +16,9 @@ use std::path::PathBuf;
 pub(super) struct ListArgs {
     /// The folder of points, or s3://BUCKET/PATH; with it, the command needs no cluster [default: the schedule's]
     destination: Option<PathBuf>,
+    /// Run as the child of a node, which ends the command by closing standard input
+    #[arg(long, hide = true)]
+    scheduled: bool,
     #[command(flatten)]
     nodes: NodesFlag,
     /// Output format
@@ -23,6 +27,9 @@ pub(super) struct ListArgs {
 }
 
 pub(super) async fn run(args: &ListArgs) -> Result<(), Failure> {
+    if args.scheduled {
+        terminate_with_parent()?;
+    }
     let context = command_context(&args.nodes, TerminalObserver::default());
     let folder = match &args.destination {
         Some(folder) => folder.clone(),

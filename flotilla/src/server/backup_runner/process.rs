@@ -76,6 +76,34 @@ impl BackupLauncher {
         node: NodeId,
         api: &dyn NodeApi,
     ) -> Result<(Command, PathBuf), String> {
+        let (mut command, folder) = self.build_base_command(arguments, destination, node, api)?;
+        let free_bytes_min = self.free_bytes_min(api)?;
+        command.arg("--node-data").arg(&self.data).arg(format!("--node-free-bytes-min={free_bytes_min}"));
+        add_file_flag(&mut command, "--token-file", &self.settings.token_file);
+        add_file_flag(&mut command, "--passphrase-file", &self.settings.passphrase_file);
+        Ok((command, folder))
+    }
+
+    /// The space that a child must leave on the node's disk.
+    pub(super) fn free_bytes_min(&self, api: &dyn NodeApi) -> Result<u64, String> {
+        let key_reserve_bytes = api.status().disk_room.map_or(0, |room| room.needed_bytes);
+        node_free_bytes_min(&self.data, key_reserve_bytes, self.chunk_reserve_bytes)
+            .map_err(|error| format!("cannot measure the free space in {}: {error}", self.data.display()))
+    }
+
+    /// Where a child keeps its temporary files.
+    pub(super) fn temporary_folder(&self) -> Result<PathBuf, String> {
+        Ok(self.settings.read_variables()?.remove("TMPDIR").map_or_else(|| self.data.clone(), PathBuf::from))
+    }
+
+    /// As [`Self::build_command`], without the flags for the token, the passphrase and the node's disk.
+    pub(super) fn build_base_command(
+        &self,
+        arguments: &[&str],
+        destination: &str,
+        node: NodeId,
+        api: &dyn NodeApi,
+    ) -> Result<(Command, PathBuf), String> {
         let map = api.cluster_map().map_err(|_| "the node does not know the cluster's map")?;
         // With a folder of its own, a restored cluster never touches the backups of its predecessor.
         let folder =
@@ -84,19 +112,7 @@ impl BackupLauncher {
         let mut command = Command::new(own_program());
         command.args(arguments).arg(&folder).args(["--nodes", &own.spec.http]);
         command.args(["--scheduled", "--output=json", "--log=warn", "--profile=none"]);
-        let key_reserve_bytes = api.status().disk_room.map_or(0, |room| room.needed_bytes);
-        let free_bytes_min = node_free_bytes_min(&self.data, key_reserve_bytes, self.chunk_reserve_bytes)
-            .map_err(|error| format!("cannot measure the free space in {}: {error}", self.data.display()))?;
-        command.arg("--node-data").arg(&self.data).arg(format!("--node-free-bytes-min={free_bytes_min}"));
-        let authority = self.tls.authority_file().unwrap_or_default();
-        let BackupConfig { token_file, passphrase_file, .. } = &self.settings;
-        for (flag, file) in
-            [("--ca-file", &authority), ("--token-file", token_file), ("--passphrase-file", passphrase_file)]
-        {
-            if !file.as_os_str().is_empty() {
-                command.arg(flag).arg(file);
-            }
-        }
+        add_file_flag(&mut command, "--ca-file", &self.tls.authority_file().unwrap_or_default());
         command
             .env_remove("FLOTILLA_CA_FILE")
             .env("TMPDIR", &self.data)
@@ -118,6 +134,13 @@ impl BackupOutcome {
         let error = (!status.success() || location.is_none())
             .then(|| find_error(&stderr).unwrap_or_else(|| format!("`flotilla backup` ended with {status}")));
         Self { location, is_damaged: status.code() == Some(DAMAGED_EXIT_CODE.into()), error }
+    }
+}
+
+/// An empty path is a setting that is not set.
+pub(super) fn add_file_flag(command: &mut Command, flag: &str, file: &Path) {
+    if !file.as_os_str().is_empty() {
+        command.arg(flag).arg(file);
     }
 }
 

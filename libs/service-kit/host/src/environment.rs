@@ -1,6 +1,7 @@
 //! The service host's dependencies on its process, which a simulation replaces.
 
 use crate::automation_pauses::{AutomationPauses, PauseStore};
+use crate::backup_reader::BackupReader;
 use crate::clock::SharedClockSkew;
 use crate::cut_off::CutOffSignal;
 use crate::guard::Guard;
@@ -40,6 +41,7 @@ pub struct HostEnvironment {
     /// `None` in a host without a disk.
     pub(crate) chunk_storage: Option<chunks::Environment>,
     pub(crate) lost_values: Arc<LostValueSource>,
+    pub(crate) backup_reader: Option<Arc<dyn BackupReader>>,
     pub(crate) inspector: Option<Arc<dyn NodeInspector>>,
     pub(crate) automation_pauses: AutomationPauses,
 }
@@ -112,6 +114,13 @@ impl HostEnvironment {
         Self { inspector: Some(inspector), ..self }
     }
 
+    /// The console reads restore points through `reader`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_backup_reader(self, reader: Arc<dyn BackupReader>) -> Self {
+        Self { backup_reader: Some(reader), ..self }
+    }
+
     /// Automations obey the pauses in `store`.
     #[must_use]
     pub fn with_pause_store(self, store: Arc<dyn PauseStore>) -> Self {
@@ -139,6 +148,7 @@ impl Default for HostEnvironment {
             sockets: Arc::new(SystemSockets),
             transport: None,
             chunk_storage: None,
+            backup_reader: None,
             inspector: None,
             automation_pauses: AutomationPauses::default(),
             lost_values: Arc::new(|_| Box::pin(async { Ok(LostValuePage::default()) })),

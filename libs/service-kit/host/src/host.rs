@@ -8,6 +8,7 @@ pub use page_reports::{HealthProblem, NavGroup, SearchHit, SearchRequest, Search
 
 use crate::auth::{ListenerAccessPolicy, NodeAccessConfig, OWN_NAME};
 use crate::automation_pauses::AutomationPauses;
+use crate::backup_reader::BackupReader;
 use crate::clock::ClusterClock;
 use crate::connect_hint::{ConnectHint, Endpoint};
 use crate::cut_off::CutOffSignal;
@@ -360,6 +361,12 @@ impl Host {
             .admit()
             .inspect_err(|error| self.refusals().record_socket_error(self.name(), error))?;
         self.sockets().bind_udp(&address.to_string()).await
+    }
+
+    /// Reads restore points; `None` in a host that was assembled without a node.
+    #[doc(hidden)]
+    pub fn backup_reader(&self) -> Option<Arc<dyn BackupReader>> {
+        self.node.environment.backup_reader.clone()
     }
 
     /// The value of type `T` that this node's services share, created on first use.

@@ -47,6 +47,8 @@ mod auth;
 mod automation;
 mod automation_pauses;
 mod automation_routes;
+#[doc(hidden)]
+pub mod backup_reader;
 mod bounded_cache;
 mod boxed_handler;
 mod buffered_body;

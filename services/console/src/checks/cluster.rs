@@ -59,7 +59,7 @@ async fn fetch_report(reader: &TimedFetcher, node: &ClusterNodeAddress) -> NodeS
     NodeStatusReport::new(Some(node.id), &node.http, reader.fetch_status(&node.http).await)
 }
 
-async fn get_json<T: DeserializeOwned>(host: &Host, path: &str) -> Result<T, Failure> {
+pub(crate) async fn get_json<T: DeserializeOwned>(host: &Host, path: &str) -> Result<T, Failure> {
     Ok(serde_json::from_slice(&host.client().get_from_any_node(path).await?)?)
 }
 

@@ -4,7 +4,7 @@ use crate::checks::{BackupStatus, ListedProblem, ProblemReport};
 use crate::cluster_view::ClusterView;
 use crate::format::format_count_with_noun;
 use crate::health::HealthSummary;
-use common::units::format_duration_ms;
+use crate::pages::backups::render_age;
 use maud::{Markup, html};
 use service_host::html::{Tone, badge, facts};
 
@@ -87,10 +87,5 @@ fn render_missing_copies(fleet: &ClusterView) -> Markup {
 
 fn render_backup_age(status: Option<&BackupStatus>) -> Markup {
     let Some(status) = status else { return badge(Tone::Neutral, "unknown") };
-    match (status.last_good_age_ms().map(format_duration_ms), status.is_overdue) {
-        (Some(age), false) => badge(Tone::Good, &format!("{age} ago")),
-        (Some(age), true) => badge(Tone::Warning, &format!("{age} ago, overdue")),
-        (None, false) => badge(Tone::Neutral, "never"),
-        (None, true) => badge(Tone::Warning, "never, overdue"),
-    }
+    render_age(status.last_good_age_ms(), status.is_overdue)
 }
