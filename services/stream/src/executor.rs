@@ -4,10 +4,10 @@ use crate::description::StreamJobDescription;
 use crate::idle::IdleTimer;
 use crate::keys::{LayerKeyBuilder, SourcePassLayer};
 use crate::map::{MapProgramContext, map_source_batch};
-use crate::plan::{SinkPlan, StreamJobPlan};
+use crate::plan::{SinkPlan, SourcePlan, StreamJobPlan};
 use crate::run::{StreamCheckpoint, StreamProcessor};
 use crate::sink;
-use crate::source::{SourceReader, initial_position, position_after_batch};
+use crate::source::{SourceReadResult, SourceReader, initial_position, position_after_batch};
 use crate::store::CheckpointStore;
 use crate::view::read_checkpoint;
 use client::Client;
@@ -122,6 +122,8 @@ struct StreamAttemptState<'r> {
     committed: Instant,
     /// When the source was last checked for being drained.
     idle_checked: Option<Instant>,
+    /// When it was last checked for a restore.
+    restore_checked: Instant,
     failures: &'r mut u32,
 }
 
@@ -136,7 +138,7 @@ async fn process_from_checkpoint(
     let (mut store, head) = CheckpointStore::open(turn, plan, job).await?;
     let head = match head {
         Some(head) => head,
-        None => initial_checkpoint(client, plan, what, store.base_batch_number()).await?,
+        None => initial_checkpoint(client, plan, what, &store).await?,
     };
     let cells = store.fence_and_load(&head).await?;
     let mut source = SourceReader::open(client, &plan.source, &head.position, is_batch);
@@ -149,6 +151,7 @@ async fn process_from_checkpoint(
         run,
         committed: Instant::now(),
         idle_checked: None,
+        restore_checked: Instant::now(),
         failures: setbacks,
     };
     reading.flush_to_sink().await?;
@@ -164,7 +167,7 @@ async fn process_from_checkpoint(
     let mut round = Instant::now();
     loop {
         let started = Instant::now();
-        let portion = source.next(read_timeout).await?;
+        let portion = reading.read_source(&mut source, read_timeout).await?;
         let silence = idle.idle_duration(started, read_timeout);
         let (is_last, is_idle) = (portion.is_last, portion.is_idle());
         let mut entries = match map_source_batch(plan, what.part, portion, workshop).await {
@@ -213,11 +216,11 @@ async fn initial_checkpoint(
     client: &Client,
     plan: &StreamJobPlan,
     what: &StreamTaskSpec,
-    base: u64,
+    store: &CheckpointStore<'_>,
 ) -> Result<StreamCheckpoint, AttemptError> {
-    let is_batch = what.batch.is_some();
-    let position = if is_batch || base == 0 {
-        initial_position(client, &plan.source, is_batch).await?
+    let (is_batch, base) = (what.batch.is_some(), store.base_batch_number());
+    let (position, restored_source) = if is_batch || base == 0 {
+        (initial_position(client, &plan.source, is_batch).await?, store.restored_source)
     } else {
         let place = LayerKeyBuilder {
             job: what.description.name.clone(),
@@ -227,7 +230,7 @@ async fn initial_checkpoint(
         let head = read_checkpoint(&client.space(crate::keys::SPACE), &place).await?;
         let head =
             head.ok_or_else(|| AttemptError::Again("the previous batch no longer exists".to_owned()))?;
-        position_after_batch(&head.position)
+        (position_after_batch(&head.position), head.restored_source)
     };
     let file_bytes = sink::sink_file_length(plan, what.part).await?;
     let undelivered_before = match &plan.sink {
@@ -237,12 +240,30 @@ async fn initial_checkpoint(
     Ok(StreamCheckpoint {
         file_bytes,
         undelivered_before,
+        restored_source,
         life: sink::new_life(client, plan).await?,
         ..StreamCheckpoint::new(position)
     })
 }
 
 impl StreamAttemptState<'_> {
+    /// After a restore of its topic, a read of the log fails, and a subscription may wait beyond the new end.
+    async fn read_source(
+        &mut self,
+        source: &mut SourceReader,
+        timeout: Duration,
+    ) -> Result<SourceReadResult, AttemptError> {
+        let read = source.next(timeout).await;
+        let is_subscription = matches!(self.plan.source, SourcePlan::Topic(_));
+        if matches!(read, Err(AttemptError::Never(_)))
+            || (is_subscription && self.restore_checked.elapsed() >= LAG_CHECK_INTERVAL)
+        {
+            self.store.check_source().await?;
+            self.restore_checked = Instant::now();
+        }
+        read
+    }
+
     /// Processes entries, with as many commits as they need.
     async fn process_entries(
         &mut self,

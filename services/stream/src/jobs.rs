@@ -63,8 +63,8 @@ pub struct StreamJobClient {
 
 /// The stored record of a job.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct StreamJobRecord {
-    description: StreamJobDescription,
+pub(crate) struct StreamJobRecord {
+    pub(crate) description: StreamJobDescription,
     /// How many times it was started; this numbers its batches.
     begun: u64,
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `jobs/{stream/JOB}` | the description, and how often it was started |
 //! | `bases/{stream/JOB}/PART` | the number of the batch whose results the part builds on |
+//! | `bases/{stream/JOB}/restored-source` | the id that the source topic got in its last restore; level 5 |
 //! | `heads/{stream/JOB}/PART/LAYER` | the checkpoint: source position and watermark |
 //! | `cells/{stream/JOB}/PART/LAYER/GROUP START/PLACE` | a group's aggregate state in a window |
 //! | `asides/{stream/JOB}/PART/LAYER/NUMBER` | a late record |
@@ -69,6 +70,11 @@ pub(crate) fn parse_job_key(key: &[u8]) -> Option<String> {
 
 pub(crate) fn base_batch_key(job: &str, part: u32) -> String {
     format!("bases/{{stream/{job}}}/{part}")
+}
+
+/// Holds the id that the job's source topic got in its last restore.
+pub(crate) fn restored_source_key(job: &str) -> String {
+    format!("bases/{{stream/{job}}}/restored-source")
 }
 
 /// The prefix of a part's checkpoint keys; a layer follows.

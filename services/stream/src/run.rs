@@ -64,13 +64,16 @@ pub(crate) struct StreamCheckpoint {
     /// What a batch's sink topic had refused before the batch began.
     #[serde(default, skip_serializing_if = "UndeliveredRevisions::is_empty")]
     pub(crate) undelivered_before: UndeliveredRevisions,
+    /// The id of the restored source topic that the position refers to; level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) restored_source: Option<u64>,
 }
 
 /// A source record that was applied in part; it may map to many entries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PartlyAppliedRecord {
     /// The position update after its entries, which identifies it.
-    before: PositionUpdate,
+    pub(crate) before: PositionUpdate,
     taken: PartialRecordCursor,
 }
 
@@ -126,6 +129,7 @@ impl StreamCheckpoint {
             outbox: (0, 0),
             file_bytes: 0,
             has_ended: false,
+            restored_source: None,
             undelivered_before: UndeliveredRevisions::default(),
         }
     }

@@ -43,6 +43,8 @@ pub(crate) struct CheckpointStore<'t> {
     version: Version,
     /// The layer's base batch, and the condition that its key is unchanged.
     base_batch: (u64, WritePrecondition),
+    /// The id that the source topic got in its last restore. No commit holds after another.
+    pub(crate) restored_source: Option<u64>,
 }
 
 /// The error for a commit whose conditions failed.
@@ -50,6 +52,13 @@ pub(crate) fn commit_conflict_error() -> AttemptError {
     AttemptError::Again(
         "another attempt has committed, or a batch has ended, since this one began".to_owned(),
     )
+}
+
+async fn read_restored_source(space: &Client, job: &str) -> Result<Option<u64>, AttemptError> {
+    Ok(space
+        .get(keys::restored_source_key(job))
+        .await?
+        .and_then(|found| service_recipes::from_json(&found.bytes)))
 }
 
 impl<'t> CheckpointStore<'t> {
@@ -71,7 +80,11 @@ impl<'t> CheckpointStore<'t> {
             AttemptError::Never(format!("invalid stored checkpoint:{}: {error}", place.checkpoint_key()))
         })?;
         let version = found.map_or(Version(0), |found| found.version);
-        Ok((Self { attempt: turn, space, plan, keys: place, version, base_batch: base }, head))
+        let restored_source = read_restored_source(&space, job).await?;
+        Ok((
+            Self { attempt: turn, space, plan, keys: place, version, base_batch: base, restored_source },
+            head,
+        ))
     }
 
     /// Fences off earlier attempts' pending writes, and loads the committed cells.
@@ -79,9 +92,21 @@ impl<'t> CheckpointStore<'t> {
         &mut self,
         head: &StreamCheckpoint,
     ) -> Result<BTreeMap<GroupWindowKey, WindowAggregateCell>, AttemptError> {
+        if self.restored_source.is_some_and(|id| head.restored_source != Some(id)) {
+            let why = "the position is from before a restore of the source topic: wait for that restore, or repeat it";
+            return Err(AttemptError::Again(why.to_owned()));
+        }
         // Increases the checkpoint's version, on which every write is conditional.
         self.commit_with_checkpoint(self.begin_txn(), head).await?;
         self.load_cells(head).await
+    }
+
+    /// Fails if the source topic was restored after the layer was opened.
+    pub(crate) async fn check_source(&self) -> Result<(), AttemptError> {
+        if read_restored_source(&self.space, &self.keys.job).await? != self.restored_source {
+            return Err(AttemptError::Again("the source topic was restored".to_owned()));
+        }
+        Ok(())
     }
 
     /// The number of this layer's base batch.
@@ -100,14 +125,19 @@ impl<'t> CheckpointStore<'t> {
         }
     }
 
-    /// Like `claim_guarded_txn`, and also conditional on the checkpoint's version.
+    /// Like `claim_guarded_txn`, and also conditional on the checkpoint's version and the source's last restore.
     fn begin_txn(&self) -> Transaction {
         let mine = if self.version == Version(0) {
             WritePrecondition::Absent
         } else {
             WritePrecondition::Version(self.version)
         };
-        self.claim_guarded_txn().when(self.keys.checkpoint_key(), mine)
+        let transaction = self.claim_guarded_txn().when(self.keys.checkpoint_key(), mine);
+        let key = keys::restored_source_key(&self.keys.job);
+        match self.restored_source {
+            Some(id) => transaction.when_value(key, id.to_string()),
+            None => transaction.when(key, WritePrecondition::Absent),
+        }
     }
 
     /// Loads the committed cells, and deletes those staged for a commit that never happened.
