@@ -26,6 +26,7 @@ import kafka
 import kafka_cluster_checks
 import kafka_consumer_protocol
 import kafka_groups
+import kafka_restores
 from confluent_kafka.admin import AdminClient
 from harness import TIMEOUT_S, retry, security, wait_for
 from kafka.protocol.consumer import FetchRequest
@@ -248,7 +249,7 @@ def killed_coordinator(cluster: Cluster) -> None:
 Check = Callable[[Cluster], None]
 CONCURRENT_CHECKS: list[Check] = [kcat, confluent, cooperative, kafka_python, aio_kafka, kafkajs, scram, *kafka_groups.CHECKS]
 CONCURRENT_CHECKS += kafka_cluster_checks.CHECKS + kafka_consumer_protocol.CHECKS
-FAULT_CHECKS: list[Check] = [kafka_groups.paused_coordinator, killed_coordinator]
+FAULT_CHECKS: list[Check] = [kafka_restores.restored_topic, kafka_groups.paused_coordinator, killed_coordinator]
 
 
 def run_check(check: Check, cluster: Cluster) -> None:

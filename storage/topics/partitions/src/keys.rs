@@ -34,6 +34,7 @@ pub const SPACE: &str = "flotilla-log";
 pub const TOPICS: &str = "topic/{topics}/";
 pub(crate) const PURGES: &str = "purge/{topics}/";
 pub(crate) const STAGED: &str = "staged/{topics}/";
+pub(crate) const EPOCHS: &str = "epochs/{topics}/";
 pub(crate) const LAST_CREATED: &str = "created/{topics}";
 pub(crate) const HEADS: &str = "head/";
 pub(crate) const TAILS: &str = "tail/";
@@ -57,7 +58,7 @@ pub(crate) fn staged(name: &str) -> String {
 }
 
 pub(crate) fn epochs(name: &str) -> String {
-    format!("epochs/{{topics}}/{name}")
+    format!("{EPOCHS}{name}")
 }
 
 pub(crate) fn deleted(name: &str) -> String {

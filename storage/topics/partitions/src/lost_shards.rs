@@ -3,6 +3,7 @@
 
 use crate::catalog::{ATTEMPTS_MAX, create_partitions, decode_listed_topic, encode_topic};
 use crate::config::TopicConfig;
+use crate::epochs::LeaderEpochHistory;
 use crate::error::Error;
 use crate::keys;
 use crate::state::{PartitionHead, PartitionTail};
@@ -136,6 +137,7 @@ async fn list_again(
     if own_tail(store, survivor).await?.is_none() {
         return Ok(None);
     }
+    let leader_epoch = LeaderEpochHistory::read(store, name).await?.latest();
     let unchanged = listed.map_or(WritePrecondition::Absent, |(_, unchanged)| *unchanged);
     let transaction = store
         .client
@@ -143,7 +145,7 @@ async fn list_again(
         .when(keys::topic(name), unchanged)
         .when(keys::head(survivor), WritePrecondition::Present);
     match transaction
-        .put(keys::topic(name), encode_topic(&Topic { partitions: count, ..topic }))
+        .put(keys::topic(name), encode_topic(&Topic { partitions: count, leader_epoch, ..topic }))
         .commit()
         .await?
         .held

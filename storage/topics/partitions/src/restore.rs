@@ -33,7 +33,11 @@ impl RestorePlan for TopicRestorePlan {
 
     fn collect(&mut self, space: &str, is_restored: bool, key: &[u8], value: &[u8]) {
         if is_restored && space == SPACE && needs_level_4(key, value) {
-            self.level = FormatLevel::CLUSTER_SETTINGS;
+            self.level = self.level.max(FormatLevel::CLUSTER_SETTINGS);
+        }
+        // Older nodes would report a lower leader epoch than the others.
+        if is_restored && space == SPACE && key.starts_with(keys::EPOCHS.as_bytes()) {
+            self.level = FormatLevel::GUARDED_RESTORES;
         }
     }
 

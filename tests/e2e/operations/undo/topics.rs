@@ -54,12 +54,14 @@ async fn a_topic_comes_back_with_its_offsets() {
         Some((generation, member))
     })
     .await;
-    cli.expect(0, &["restore", &backup, "--topic", "orders", "--replace", "--yes"]).await;
-    let heartbeat = until_some("the coordinator answers", async || {
-        let code = call(12, group().i32(generation).string(&member)).await?.get_i16();
-        (code != NOT_COORDINATOR).then_some(code)
-    });
-    assert_eq!(heartbeat.await, UNKNOWN_MEMBER_ID);
+    for (flags, is_evicted) in [(["--as", "copy"], false), (["--replace", "--yes"], true)] {
+        cli.expect(0, &["restore", &backup, "--topic", "orders", flags[0], flags[1]]).await;
+        let heartbeat = until_some("the coordinator answers", async || {
+            let code = call(12, group().i32(generation).string(&member)).await?.get_i16();
+            (code != NOT_COORDINATOR).then_some(code)
+        });
+        assert_eq!(heartbeat.await == UNKNOWN_MEMBER_ID, is_evicted, "{flags:?}");
+    }
     assert_eq!(read("orders").await, (vec![600_000, 3], Some(1)));
     assert_eq!(read("other").await, (vec![600_000, 3, 5], Some(3)));
 
