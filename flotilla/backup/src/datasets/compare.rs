@@ -150,7 +150,9 @@ pub(crate) async fn compare_datasets(
 ) -> Result<Comparison, Error> {
     let (mut file, mut datasets) = (RecordWriter::new()?, Vec::new());
     for pair in pairs {
-        let wanted = SortedItems::sort(pair.kind.list_items(wanted, &pair.source)).await?;
+        let rename = |item| pair.kind.rename_metadata(item, &pair.source, &pair.destination);
+        let wanted =
+            SortedItems::sort(Box::pin(pair.kind.list_items(wanted, &pair.source).map_ok(rename))).await?;
         let current = SortedItems::sort(pair.kind.list_items(current, &pair.destination)).await?;
         datasets.push(join_listings(pair, wanted, current, options, &mut file).await?);
     }
