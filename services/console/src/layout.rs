@@ -9,14 +9,18 @@ use crate::cluster_view::ClusterView;
 use crate::context::ConsoleContext;
 use crate::form::{FormFields, build_url};
 use crate::navigation::Navigation;
+use axum::body::Body;
 use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, REFERRER_POLICY};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{Html, IntoResponse, Response};
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt, stream};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 use proto::{NodeId, split_address};
 use serde_json::json;
 use service_host::html::ActionForm;
 use service_host::with_relative_urls;
+use std::convert::Infallible;
 
 /// A page without its content.
 #[derive(Clone, Debug, Default)]
@@ -73,14 +77,32 @@ impl ConsoleContext {
 impl PageLayout {
     /// Renders the page: its static content, followed by its live content.
     pub(crate) fn render_response(&self, status: StatusCode, still: &Markup, live: &Markup) -> Response {
+        self.build_response(status, with_relative_urls(&self.path, &self.render_page(still, live).0).into())
+    }
+
+    /// Sends the page up to `first` at once, and `rest` when it is ready. The node drops a stream when its client leaves or its token
+    /// is revoked, whereas a handler runs on for a client that has left.
+    pub(crate) fn stream_response(&self, first: &Markup, rest: BoxFuture<'static, Markup>) -> Response {
+        let notice = html! { p.soft.until-loaded role="status" { "Working… Leave the page to cancel." } };
+        let still = html! { section.opening { h1 { (self.title) } } section.content { (first) (notice) } };
+        let mut head = with_relative_urls(&self.path, &self.render_page(&still, &html! {}).0);
+        let tail = head.split_off(head.rfind(&notice.0).expect("the page has the notice") + notice.0.len());
+        let path = self.path.clone();
+        let rest = async move { format!("{}{tail}", with_relative_urls(&path, &rest.await.0)) };
+        let pieces = stream::iter([head]).chain(stream::once(rest)).map(Ok::<_, Infallible>);
+        let mut response = self.build_response(StatusCode::OK, Body::from_stream(pieces));
+        response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+        response
+    }
+
+    fn build_response(&self, status: StatusCode, page: Body) -> Response {
         let headers = [
             (CONTENT_SECURITY_POLICY, self.content_security_policy()),
             // URLs contain keys, which must not leak to other sites. The node itself needs to see the origin.
             (REFERRER_POLICY, HeaderValue::from_static("same-origin")),
             (CACHE_CONTROL, HeaderValue::from_static("no-store")),
         ];
-        (status, headers, Html(with_relative_urls(&self.path, &self.render_page(still, live).0)))
-            .into_response()
+        (status, headers, Html(page)).into_response()
     }
 
     fn render_page(&self, still: &Markup, live: &Markup) -> Markup {

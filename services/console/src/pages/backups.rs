@@ -10,6 +10,7 @@ mod tests;
 pub(crate) use schedules::render_age;
 
 use crate::context::ConsoleContext;
+use crate::form::FormFields;
 use crate::page_response::page_request;
 use access::{TokenMode, token_from_headers};
 use axum::Extension;
@@ -40,11 +41,23 @@ pub(crate) async fn show_preview(
     Extension(caller): Extension<Caller>,
     headers: HeaderMap,
 ) -> Response {
+    let reader = match require_admin(&console.host, &caller)
+        .and_then(|()| require_reader(console.host.backup_reader()))
+    {
+        Ok(reader) => reader,
+        Err(explanation) => {
+            return console.respond(&uri, "Backups", Box::pin(async move { Ok(explanation) })).await;
+        }
+    };
     let token = token_from_headers(|name| headers.get(name).map(|value| value.as_bytes()))
-        .filter(|_| matches!(caller, Caller::Holder(_)));
-    let request = page_request(caller, "", &uri);
-    let content = async { Ok(render_preview_page(&console.host, &request, token).await) };
-    console.respond(&uri, "Backups", Box::pin(content)).await
+        .filter(|_| matches!(caller, Caller::Holder(_)))
+        .map(str::to_owned);
+    let (request, snapshot) = (page_request(caller, "", &uri), console.cluster_snapshot().await);
+    let form = html! { (breadcrumbs(&[("Backups", "/backups")], "Preview of a restore")) (RestoreForm(&request).render_form()) };
+    let outcome =
+        async move { preview::run_preview(&*reader, &RestoreForm(&request), token.as_deref()).await };
+    let layout = console.page_layout(&snapshot, "Backups", &uri.to_string(), &FormFields::from_uri(&uri));
+    layout.stream_response(&form, Box::pin(outcome))
 }
 
 async fn render_page(host: &Host, request: &ConsolePageRequest) -> Result<Markup, Failure> {
@@ -72,17 +85,6 @@ async fn render_page(host: &Host, request: &ConsolePageRequest) -> Result<Markup
         div.toolbar { (listing.filter_form("Filter points")) }
         (live_region("points", points))
     })
-}
-
-async fn render_preview_page(host: &Host, request: &ConsolePageRequest, token: Option<&str>) -> Markup {
-    let reader =
-        match require_admin(host, &request.caller).and_then(|()| require_reader(host.backup_reader())) {
-            Ok(reader) => reader,
-            Err(explanation) => return explanation,
-        };
-    let form = RestoreForm(request);
-    let outcome = preview::run_preview(&*reader, &form, token).await;
-    html! { (breadcrumbs(&[("Backups", "/backups")], "Preview of a restore")) (form.render_form()) (outcome) }
 }
 
 fn require_admin(host: &Host, caller: &Caller) -> Result<(), Markup> {

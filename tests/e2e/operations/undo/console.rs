@@ -1,10 +1,11 @@
 //! The console's preview of a restore.
 
-use crate::support::{SecuredCluster, Shell, certify, configure_tls, one_node, until};
+use crate::support::{SecuredCluster, Shell, certify, configure_tls, one_node, until, until_some};
 use client::Credentials;
 use serde_json::json;
 use service_host::html::url_encode;
 use tests::Shape;
+use tokio::net::unix::pipe::OpenOptions;
 
 const PREFIX: &str = "-it's <b>$x/";
 
@@ -70,6 +71,20 @@ async fn the_previewed_command_undoes_the_damage() {
     shell.text(&format!("flotilla restore {arguments} --yes --token-file first-token")).await;
     assert!(client.get(key("lost")).await.unwrap().is_some());
     assert!(open(&preview, &admin).await.contains("found nothing to restore"));
+
+    // A preview that hangs, here on a pipe, keeps others out until its browser leaves.
+    let path = passphrase_file.display();
+    shell.text(&format!("mv {path} {path}.kept && mkfifo {path}")).await;
+    let hanging =
+        browser.get(format!("https://{address}{preview}")).bearer_auth(&admin).send().await.unwrap();
+    let _writer = until_some("the child opens the pipe", async || {
+        OpenOptions::new().open_sender(&passphrase_file).ok()
+    })
+    .await;
+    shell.text(&format!("mv {path}.kept {path}")).await;
+    assert!(open(&preview, &admin).await.contains("another preview"));
+    drop(hanging);
+    until("the preview has ended", async || open(&preview, &admin).await.contains("found nothing")).await;
 }
 
 fn between<'a>(page: &'a str, start: &str, end: &str) -> &'a str {
