@@ -4,6 +4,7 @@ mod console;
 mod files;
 mod keys;
 mod redis;
+mod released_backups;
 mod schedule;
 mod topics;
 mod trees;
