@@ -1,8 +1,9 @@
-//! A topic goes back while a Kafka consumer is in its group.
+//! A topic goes back while a Kafka consumer or a stream job reads it.
 
 use crate::support::kafka::{EncodedFields, RawClient, take_string};
-use crate::support::{ClusterExt, NodeExt, RunExt, SecuredCluster, one_node, until_some};
+use crate::support::{ClusterExt, NodeExt, RunExt, ScratchDir, SecuredCluster, Shell, one_node, until_some};
 use bytes::Buf;
+use serde_json::{Value, json};
 
 const UNKNOWN_MEMBER_ID: i16 = 25;
 const NOT_COORDINATOR: i16 = 16;
@@ -68,4 +69,46 @@ async fn a_topic_comes_back_with_its_offsets() {
     api.call("DELETE /v1/topics/orders", "").await;
     cli.expect(0, &["restore", &backup, "--topic", "orders"]).await;
     assert_eq!(read("orders").await, (vec![600_000, 3], Some(1)));
+}
+
+/// Running jobs on the log and on a subscription count a record that takes a discarded one's offset, and count none twice.
+#[tokio::test(flavor = "multi_thread")]
+async fn stream_jobs_follow_their_topic_back() {
+    let mut node = SecuredCluster::prepare(&one_node().with_fast_elections()).await;
+    node.start_all().await;
+    let (api, cli, backup, folder) =
+        (node.api(1), node.cli(), node.cluster.path("backup"), ScratchDir::new());
+    let shell = Shell::new(folder.root(), &node.cluster.seeds().join(","))
+        .with_variable("FLOTILLA_TOKEN", &node.admin);
+    let _worker = shell.spawn("exec flotilla worker --slots 2 2>worker.log");
+    let publish = async |amount: u64| {
+        cli.expect(0, &["pub", "orders", &json!({"shop": "a", "amount": amount}).to_string()]).await;
+    };
+    let jobs = [("log", "topic://orders"), ("subscription", "orders")];
+    let expect_totals = async |expected: u64| {
+        for (name, _) in jobs {
+            let total = until_some("the job counts the record", async || {
+                let printed = shell.text(&format!("flotilla kv get {name}/a || true")).await;
+                serde_json::from_str::<Value>(&printed).ok()?["total"]
+                    .as_u64()
+                    .filter(|total| *total >= expected)
+            });
+            assert_eq!(total.await, expected, "{name}");
+        }
+    };
+    api.call("PUT /v1/pubsub/settings/orders", "{}").await;
+    publish(1).await;
+    for (name, topic) in jobs {
+        let job = json!({
+            "name": name, "key": "shop", "source": {"topic": topic},
+            "aggregate": {"total": "sum amount"}, "sink": {"keys": format!("{name}/")},
+        });
+        node.admin_json(1, "POST /v1/stream/jobs", &job.to_string()).await;
+    }
+    cli.expect(0, &["backup", &backup]).await;
+    publish(10).await;
+    expect_totals(11).await;
+    cli.expect(0, &["restore", &backup, "--topic", "orders", "--replace", "--yes"]).await;
+    publish(100).await;
+    expect_totals(111).await;
 }
