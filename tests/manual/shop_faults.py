@@ -56,8 +56,8 @@ def program_exits(host: str) -> list[str]:
     return re.findall(r"systemctl: (.*)", logs)
 
 
-def fetch_variables() -> dict[str, dict[str, str]]:
-    return {host: json.loads(run("flotilla", "app", "env", "shop", "--format=json", "--host", host)) for host in NODES}
+def fetch_variables(app: str = "shop") -> dict[str, dict[str, str]]:
+    return {host: json.loads(run("flotilla", "app", "env", app, "--format=json", "--host", host)) for host in NODES}
 
 
 def wait_until(what: str, condition: Callable[[], object], timeout_s: float = 120) -> None:

@@ -1,6 +1,7 @@
 """Logs in to each service with the variables of `flotilla app env`. Only the protocol's own refusal counts as one."""
 
 import ssl
+from typing import Any
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
@@ -34,8 +35,8 @@ def redis_accepts(variables: dict[str, str]) -> bool:
         raise ConnectionError from error
 
 
-def s3_accepts(variables: dict[str, str]) -> bool:
-    s3 = boto3.client(
+def connect_s3(variables: dict[str, str]) -> Any:
+    return boto3.client(
         "s3",
         endpoint_url=variables["AWS_ENDPOINT_URL"],
         region_name=variables["AWS_REGION"],
@@ -43,8 +44,11 @@ def s3_accepts(variables: dict[str, str]) -> bool:
         aws_secret_access_key=variables["AWS_SECRET_ACCESS_KEY"],
         verify=variables["AWS_CA_BUNDLE"],
     )
+
+
+def s3_accepts(variables: dict[str, str]) -> bool:
     try:
-        s3.list_objects_v2(Bucket=variables["S3_BUCKET"], MaxKeys=1)
+        connect_s3(variables).list_objects_v2(Bucket=variables["S3_BUCKET"], MaxKeys=1)
         return True
     except ClientError as error:
         if error.response["ResponseMetadata"]["HTTPStatusCode"] == 403:
@@ -52,14 +56,17 @@ def s3_accepts(variables: dict[str, str]) -> bool:
         raise ConnectionError from error
 
 
-def kafka_accepts(variables: dict[str, str]) -> bool:
-    settings = {
+def kafka_settings(variables: dict[str, str]) -> dict[str, str]:
+    return {
         name.removeprefix("KAFKA_").lower().replace("_", "."): value
         for name, value in variables.items()
         if name.startswith("KAFKA_") and name != "KAFKA_TOPIC_PREFIX"
     }
+
+
+def kafka_accepts(variables: dict[str, str]) -> bool:
     errors: list[KafkaError] = []
-    producer = Producer(settings | {"error_cb": errors.append, "log_level": 0})
+    producer = Producer(kafka_settings(variables) | {"error_cb": errors.append, "log_level": 0})
     # A refusal reaches only the callback, while the request waits for its timeout.
     for timeout_s in 0.25, 1, 4, 16:
         try:
