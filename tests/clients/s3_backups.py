@@ -8,6 +8,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 
 import boto3
 from botocore.config import Config
@@ -19,6 +20,8 @@ BUCKET = "backups"
 SECRET = "the-stores-secret"
 # More than one part of an upload.
 CONTENT = os.urandom(9 << 20)
+# flotilla retries a request to the store for a minute.
+OUTAGE_TIMEOUT_S = 240
 
 
 class Store:
@@ -51,7 +54,7 @@ class Store:
             "s3.cert.file": folder / "store.pem",
             "s3.key.file": folder / "store-key.pem",
         }
-        sandbox.start(weed, "server", *(f"-{name}={value}" for name, value in flags.items()))
+        self.process = sandbox.start(weed, "server", *(f"-{name}={value}" for name, value in flags.items()))
         self.variables = {
             "AWS_ENDPOINT_URL": f"https://127.0.0.1:{flags['s3.port.https']}",
             "AWS_CA_BUNDLE": str(folder / "authority.pem"),
@@ -109,7 +112,7 @@ class Operator:
 
     def start(self, *words, **variables):
         pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
-        login = self.backup_login if words[0] == "backup" and words[1] != "schedule" else {}
+        login = self.backup_login if words[0] in ("backup", "restore-point") and words[1] != "schedule" else {}
         environment = self.variables | login | variables
         return self.cluster.start(self.cluster.binary, *words, env=environment, **pipes).popen
 
@@ -243,6 +246,62 @@ def check_schedule(old, new):
         old.run("backup", "check", backup)
 
 
+def check_points(old, new, store):
+    """Encrypted points continue after the store has hung for longer than the recorder retries. Each one restores."""
+    folder, passphrase = "s3://backups/points", {"FLOTILLA_BACKUP_PASSPHRASE": "open sesame"}
+    reader = passphrase | {"AWS_ACCESS_KEY_ID": "reader"}
+
+    def points():
+        return old.json("restore-point", "list", folder)["points"]
+
+    def next_point():
+        since_ms = time.time() * 1000
+
+        def later_points():
+            assert recorder.poll() is None, recorder.communicate()
+            return [point["taken"] for point in points() if point["taken_ms"] > since_ms]
+
+        return wait_for("a new point", later_points, timeout_s=OUTAGE_TIMEOUT_S, interval_s=0.5)[0]
+
+    def last_error():
+        return old.json("restore-point", "schedule")["last_error"]
+
+    old.run("kv", "put", "phase", "before")
+    recorder = old.start("restore-point", "record", folder, "--every=2s", **passphrase)
+    next_point()
+    receipt = os.urandom(50_000).hex()
+    (old.cluster.folder / "receipt").write_text(receipt)
+    old.run("file", "put", "receipt", "docs/receipt")
+    before = next_point()
+
+    store.process.send_signal(signal.SIGSTOP)
+    wait_for("the recorder reports the outage", last_error, timeout_s=OUTAGE_TIMEOUT_S, interval_s=1)
+    old.run("file", "delete", "docs/receipt")
+    old.run("file", "put", "receipt", "docs/later")
+    old.run("kv", "put", "phase", "after")
+    changed_ms = time.time() * 1000
+    store.process.send_signal(signal.SIGCONT)
+    wait_for("the store takes objects", store.try_first_write)
+    after = next_point()
+    recorder.send_signal(signal.SIGINT)
+    _, log = recorder.communicate(timeout=OUTAGE_TIMEOUT_S)
+    assert recorder.returncode == 130 and SECRET not in log and "X-Amz-Signature" not in log, log
+
+    assert [point["is_full"] for point in points()].count(True) == 1
+    for point in points():
+        new.run("restore", point["folder"], "--key=phase", "--replace", "--yes", **reader)
+        assert new.run("kv", "get", "phase").strip() == ("after" if point["taken_ms"] > changed_ms else "before")
+    assert not any(receipt[:32].encode() in store.get(key) for key in store.objects("points/"))
+    changes = old.run("inspect-backup", "diff", folder, f"--at={before}", f"--to={after}", "--bucket=docs", **reader)
+    assert "create\tbucket docs\tlater" in changes and "delete\tbucket docs\treceipt" in changes, changes
+    assert old.run("inspect-backup", "get", folder, f"--at={after}", "--file=docs/later", **reader) == receipt
+    old.run("restore", folder, f"--at={before}", "--file=docs/receipt", **passphrase)
+    for name in ("receipt", "later"):
+        old.run("file", "get", f"docs/{name}", f"fetched-{name}")
+        assert (old.cluster.folder / f"fetched-{name}").read_text() == receipt
+    assert old.run("kv", "get", "phase").strip() == "after"
+
+
 def main(binary, weed):
     ports = [{"http": FIRST_PORT + index, "peer": FIRST_PORT + 2 + index} for index in range(2)]
     with Cluster(binary, ports[0], size=1) as first, Cluster(binary, ports[1], size=1) as second:
@@ -261,9 +320,10 @@ def main(binary, weed):
         check_retention(old, store)
         check_deletion(old, store)
         check_restore(old, new, store)
+        check_points(old, new, store)
         check_interruptions(old, store)
         check_schedule(old, new)
-    print("s3-backups: backups to SeaweedFS restore, expire and clean up")
+    print("s3-backups: backups and points in SeaweedFS restore, expire and clean up")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,5 @@
-//! The random operator's procedures that need the binary: `backup`, `restore`, `recover` and `group give-up`. The simulator runs the others.
+//! The random operator's procedures that need the binary: `backup`, `restore`, `recover`, `group give-up`, and those that undo a
+//! mistake. The simulator runs the others.
 //!
 //! The rule: every acknowledged item is still there, or a command refused, or it named the loss beforehand. So the ledger excuses only
 //! what is later than a backup, in the shards that a report or a preview has named. A seed repeats the steps, but not their timing.
@@ -6,16 +7,19 @@
 #![expect(clippy::print_stdout, reason = "a run shows its seed, its steps and their commands")]
 
 mod plan;
+mod shop;
 mod site;
+mod undo;
 mod workload;
 
 use crate::support::{ClusterExt, NodeExt, RunExt, until};
 use client::{ShardId, ShardSet};
-use plan::{ClusterLayout, Plan, Step};
+use plan::{ClusterLayout, PART_SETS, Plan, Step};
 use site::{Site, list};
 use std::time::Duration;
 use tempfile::TempDir;
 use test_support::{rounds, seeds_from_env};
+use undo::{RestorePoint, UndoDrill};
 use workload::Workload;
 
 /// The rounds of writes between two actions.
@@ -27,7 +31,7 @@ const REVIEW_ROUNDS: usize = 8;
 /// The seeds in `DISASTER_SEEDS`, or a few, lose nothing that was not named.
 #[tokio::test(flavor = "multi_thread")]
 async fn disasters_lose_only_what_is_named() {
-    for seed in seeds_from_env("DISASTER_SEEDS", 1..=rounds(12, 3)) {
+    for seed in seeds_from_env("DISASTER_SEEDS", 1..=rounds(12, PART_SETS.len() as u64)) {
         assert_eq!(Box::pin(run(&Plan::new(seed), None)).await, Ok(()), "seed {seed}");
     }
 }
@@ -60,8 +64,15 @@ async fn run(plan: &Plan, mutation: Option<&'static str>) -> Result<(), String> 
     let mut workload = Workload::create(&site.api(), plan.seed).await;
     workload.set_retention(&site.api(), plan.keeps_records).await;
     let folder = tempfile::tempdir().expect("a temporary directory");
-    let mut operator =
-        Operator { site, workload, folder, paths: 0, last_backup: Backup::default(), kill_after: None };
+    let mut operator = Operator {
+        site,
+        workload,
+        folder,
+        paths: 0,
+        last_backup: Backup::default(),
+        point: RestorePoint::default(),
+        kill_after: None,
+    };
     operator.write(WRITE_ROUNDS).await;
     operator.back_up(false).await;
     for &(step, kill_after) in &plan.steps {
@@ -93,6 +104,7 @@ struct Operator {
     /// How many paths in `folder` are taken.
     paths: u64,
     last_backup: Backup,
+    point: RestorePoint,
     /// That of the current step: see [`Plan::steps`].
     kill_after: Option<Duration>,
 }
@@ -123,6 +135,12 @@ impl Operator {
             Step::RestoreOverData => {
                 self.site.run(&format!("restore {}", self.last_backup.path)).await.expect(1, &["holds keys"]);
             }
+            Step::RecordPoint { is_scheduled } => Box::pin(self.record_point(is_scheduled)).await,
+            Step::RestorePart { part, replaces } => {
+                Box::pin(self.undo(async |drill| drill.restore_part(part, replaces).await)).await;
+            }
+            Step::RewindTree => Box::pin(self.undo(async |drill| drill.rewind_tree().await)).await,
+            Step::ReplaceCluster => Box::pin(self.replace_cluster()).await,
             Step::GiveUp { is_disk_left } => Box::pin(self.give_up(is_disk_left)).await,
             Step::LoseAllDisks(into) => {
                 let backup = self.last_backup.clone();
@@ -165,6 +183,31 @@ impl Operator {
         self.workload.write_during(&site.address(), commands).await;
         self.last_backup =
             Backup { path, position, stale_shards: (0..site.topology.shards).map(ShardId).collect() };
+    }
+
+    async fn record_point(&mut self, is_scheduled: bool) {
+        let (folder, position) = (self.new_path(), self.workload.ledger.position());
+        let record =
+            async { self.point = RestorePoint::record(&self.site, folder, is_scheduled, position).await };
+        self.workload.write_during(&self.site.address(), record).await;
+    }
+
+    /// The workload is outside the selection, so it goes on, and the ledger excuses nothing.
+    async fn undo(&mut self, commands: impl AsyncFnOnce(UndoDrill<'_>)) {
+        let drill =
+            UndoDrill::damage(&self.site, &self.point, self.kill_after, self.workload.ledger.position())
+                .await;
+        self.workload.write_during(&self.site.address(), commands(drill)).await;
+    }
+
+    async fn replace_cluster(&mut self) {
+        let drill =
+            UndoDrill::damage(&self.site, &self.point, self.kill_after, self.workload.ledger.position())
+                .await;
+        drill.replace_cluster().await;
+        self.workload.ledger.excuse(self.point.position, |_| true);
+        // Restored topics and files have new ids, which a give-up would not find in an earlier backup.
+        self.back_up(true).await;
     }
 
     /// Returns a position of the ledger before which every replica has all items.

@@ -28,6 +28,26 @@ impl ClusterLayout {
     }
 }
 
+/// What a restore selects.
+#[derive(Clone, Copy, Debug)]
+pub enum Part {
+    Prefix,
+    Space,
+    RedisDatabase,
+    Tree,
+    Bucket,
+    File,
+    Topic,
+    Application,
+}
+
+/// Seeds take these in turn, so any three in a row restore every part. The copies that `--as` makes of one set do not overlap.
+pub const PART_SETS: [&[Part]; 3] = [
+    &[Part::Space, Part::File, Part::Tree],
+    &[Part::Bucket, Part::Topic, Part::Prefix],
+    &[Part::Application, Part::RedisDatabase],
+];
+
 /// Nodes and groups are given by their position, because ids change.
 #[derive(Clone, Copy, Debug)]
 pub enum Step {
@@ -43,6 +63,16 @@ pub enum Step {
     KillNode(usize),
     /// A mistake: the last backup is restored into the cluster that is in use.
     RestoreOverData,
+    /// The next three steps each damage the shop, and go back to this point.
+    RecordPoint {
+        is_scheduled: bool,
+    },
+    RestorePart {
+        part: Part,
+        replaces: bool,
+    },
+    RewindTree,
+    ReplaceCluster,
     /// The node without the controller is lost. Its groups come back from its disk, or from the last backup.
     GiveUp {
         is_disk_left: bool,
@@ -84,8 +114,26 @@ impl Plan {
             steps.push(disaster(dice, &mut layout));
         }
         let with_kill = |step| (step, toss(dice).then(|| Duration::from_millis(dice.within(0..2_000))));
-        Self { seed, layout: first, keeps_records, steps: steps.into_iter().map(with_kill).collect() }
+        let mut steps = Vec::from_iter(steps.into_iter().map(with_kill));
+        let later = steps.split_off(dice.within(0..steps.len() as u64 + 1) as usize);
+        steps.extend(undo_steps(dice, seed).into_iter().chain(later));
+        Self { seed, layout: first, keeps_records, steps }
     }
+}
+
+/// Every other step is interrupted.
+fn undo_steps(dice: &mut Dice, seed: u64) -> Vec<(Step, Option<Duration>)> {
+    let mut steps = vec![Step::RewindTree];
+    for &part in PART_SETS[seed as usize % PART_SETS.len()] {
+        // `--into-existing` refuses a topic with other records, and replaces a whole tree with its history.
+        let replaces = matches!(part, Part::Topic | Part::Application | Part::Tree) || toss(dice);
+        steps.insert(dice.within(0..steps.len() as u64 + 1) as usize, Step::RestorePart { part, replaces });
+    }
+    steps.insert(0, Step::RecordPoint { is_scheduled: seed.is_multiple_of(2) });
+    steps.push(Step::ReplaceCluster);
+    let kills =
+        (seed..).map(|turn| turn.is_multiple_of(2).then(|| Duration::from_millis(dice.within(0..1_000))));
+    steps.into_iter().zip(kills).collect()
 }
 
 fn routine_step(dice: &mut Dice, layout: ClusterLayout) -> Step {

@@ -1,9 +1,10 @@
 //! One cluster of the random operator, and its command line.
 
 use super::plan::ClusterLayout;
-use crate::support::{Api, RunExt, flotilla, output, until, until_some};
+use crate::support::{Api, NodeExt, RunExt, flotilla, output, until, until_some};
 use client::ClusterTopology;
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tests::{Cluster, Node, Run, Shape};
 use tokio::time::timeout;
@@ -16,6 +17,8 @@ pub struct Site {
     pub mutation: Option<&'static str>,
     layout: ClusterLayout,
     last_id: u64,
+    /// By node id.
+    redis_addresses: BTreeMap<u64, String>,
 }
 
 impl Site {
@@ -24,6 +27,7 @@ impl Site {
             format!("shards={}", layout.shards),
             format!("replicas={}", layout.replicas()),
             "spread_groups=false".to_owned(),
+            "services.files.enabled=true".to_owned(),
             "services.topics.enabled=true".to_owned(),
         ];
         let shape = Shape {
@@ -32,9 +36,13 @@ impl Site {
             settings,
             ..Shape::default()
         };
-        let cluster = Cluster::start(shape).await;
+        let mut cluster = Cluster::prepare(&shape);
+        let redis_addresses =
+            (1..=layout.founders).map(|id| (id, cluster.node(id).enable("redis"))).collect();
+        cluster.start_all().await;
         let topology = cluster.connect().await.cluster().await.expect("the cluster is ready");
-        let mut site = Self { cluster, topology, mutation, layout, last_id: layout.founders };
+        let mut site =
+            Self { cluster, topology, mutation, layout, last_id: layout.founders, redis_addresses };
         site.complete("shard balancer off").await;
         site.grow().await;
         site
@@ -45,7 +53,9 @@ impl Site {
         for _ in self.ids().len() as u64..self.layout.nodes {
             self.last_id += 1;
             let seeds = self.ids();
-            self.cluster.join(self.last_id, &seeds).await;
+            let node = self.cluster.add(self.last_id, &seeds);
+            self.redis_addresses.insert(self.last_id, node.enable("redis"));
+            node.start_and_wait().await;
         }
         let (site, replicas) = (&*self, self.layout.replicas());
         until("the replicas are placed", async || {
@@ -66,6 +76,10 @@ impl Site {
     /// That of a running node.
     pub fn address(&self) -> String {
         self.cluster.nodes().iter().find(|node| node.is_running()).expect("a node runs").http().to_owned()
+    }
+
+    pub fn redis_address(&self) -> &str {
+        &self.redis_addresses[&self.ids()[0]]
     }
 
     pub fn api(&self) -> Api {
