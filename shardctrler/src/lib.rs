@@ -112,6 +112,7 @@ mod load;
 mod machine;
 mod membership;
 pub mod placement;
+mod point_retention;
 mod rebuild;
 mod restore_points;
 mod seed;
@@ -137,6 +138,7 @@ pub use machine::ControllerMachine;
 pub use membership::{
     MembershipStep, NodeIncarnationStatus, ReportedGroupMembership, has_quorum, next_membership_step,
 };
+pub use point_retention::PointRetention;
 pub use rebuild::{ClusterSurvey, NodeSurveyReport, RebuildPlan, ReplicaSurveyReport};
 pub use restore_points::{RecorderReport, RestorePointChange, RestorePointSchedule, RestorePointState};
 pub use seed::{

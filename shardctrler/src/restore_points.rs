@@ -47,7 +47,8 @@ pub struct RestorePointSchedule {
     pub destination: String,
     /// The time between two points.
     pub interval_ms: u64,
-    /// The retention rule, which only the recorder interprets; `None` for its default.
+    /// A [`PointRetention`](crate::PointRetention); `None` for the default. The sender checks it, so that replicas of different builds
+    /// cannot disagree.
     pub keep: Option<String>,
     /// Whether the points leave out files, topics, logs and metrics.
     pub without_files: bool,

@@ -61,7 +61,6 @@ pub use offline::{OfflineOptions, open_stopped_cluster};
 pub use points::lookup::{FoundBackup, ListedPoint, find_backup_at, find_backup_by_id, list_points};
 pub use points::recorder::options::{RecordedPoint, RecorderEvent, RecorderOptions};
 pub use points::recorder::record_points;
-pub use points::retention_rule::PointRetention;
 pub use points::supervision::{fetch_point_folder, good_point_record, probe_recorder, report_point_attempt};
 pub use points::time::{PointTime, format_point_time, parse_point_time};
 pub use recovery::Recovery;
@@ -71,6 +70,7 @@ pub use restore::{
     fetch_scheduled_destination, preview_restore, restore_only_signing_key,
 };
 pub use retention::removal::delete_backup;
+pub use shardctrler::PointRetention;
 pub use store::address::{bucket_name, resolve_address};
 pub use store::path::BackupPath;
 pub use store::s3::S3_VARIABLES;

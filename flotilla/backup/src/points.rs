@@ -15,7 +15,6 @@ pub(crate) mod compactor;
 pub(crate) mod folder;
 pub(crate) mod lookup;
 pub(crate) mod recorder;
-pub(crate) mod retention_rule;
 mod rewrite;
 pub(crate) mod supervision;
 #[cfg(test)]

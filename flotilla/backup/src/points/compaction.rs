@@ -6,13 +6,13 @@
 
 use super::catalog::{CatalogPoint, PointCatalog};
 use super::compaction_plan::{PointRewrite, PruningPlan, plan_pruning, plan_shortening};
-use super::retention_rule::PointRetention;
 use super::rewrite::rewrite_point;
 use crate::error::Error;
 use crate::format::draft::{draft_target, lock_abandoned_draft};
 use crate::observer::Observer;
 use crate::retention::removal::{REMOVED, ignore_absence, remove_if};
 use crate::store::point_name::{DAMAGED, PointName};
+use shardctrler::PointRetention;
 use std::collections::HashMap;
 use std::io;
 use std::ops::RangeInclusive;

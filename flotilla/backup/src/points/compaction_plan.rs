@@ -7,8 +7,8 @@
 //! points takes a new full point, so they wait until their changes pay for it, or until they are overdue.
 
 use super::catalog::{CatalogPoint, PointSummary, chain_indexes};
-use super::retention_rule::PointRetention;
 use crate::store::point_name::PointKey;
+use shardctrler::PointRetention;
 
 /// Compaction shortens longer chains.
 pub(super) const CHAIN_TARGET: usize = 32;

@@ -5,7 +5,6 @@
 use super::catalog::{PointCatalog, index_of};
 use super::compaction::PointCompaction;
 use super::compaction_plan::{CHAIN_TARGET, choose_merge};
-use super::retention_rule::PointRetention;
 use super::rewrite::rewrite_point;
 use crate::error::Error;
 use crate::format::draft::PartialBackupGuard;
@@ -15,6 +14,7 @@ use crate::retention::create_folders_durably;
 use crate::retention::rollback::check_not_rolled_back;
 use crate::store::path::BackupPath;
 use crate::store::point_name::PointName;
+use shardctrler::PointRetention;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -13,7 +13,9 @@ use http_routes::{BodyContentDoc, Problem, ResponseDoc, RouteDoc};
 use proto::Right;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use shardctrler::{BackupRecord, BackupState, ClusterChange, RestorePointChange, RestorePointSchedule};
+use shardctrler::{
+    BackupRecord, BackupState, ClusterChange, PointRetention, RestorePointChange, RestorePointSchedule,
+};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -60,7 +62,7 @@ struct PointScheduleRequestJson {
     #[serde(deserialize_with = "deserialize_integer")]
     #[schemars(range(min = *RestorePointSchedule::INTERVAL_MS.start(), max = *RestorePointSchedule::INTERVAL_MS.end()))]
     interval_ms: u64,
-    /// The retention rule, as for `--keep`. The recorder checks it, and a wrong one shows as `last_error`.
+    /// The retention rule, as for `--keep`.
     #[schemars(length(max = BackupState::TEXT_CHARS_MAX))]
     keep: Option<String>,
     /// Whether the points leave out files, topics, logs and metrics.
@@ -113,6 +115,9 @@ async fn set_schedule(mut context: RequestContext<'_>) -> Result<Response, Probl
     let changing = MapChangeOptions::from_context(&context)?;
     let PointScheduleRequestJson { destination, interval_ms, keep, without_files } =
         controller::parse_body(&mut context).await?;
+    if let Some(rule) = &keep {
+        rule.parse::<PointRetention>().map_err(Problem::bad_request)?;
+    }
     let rule = keep.as_deref().unwrap_or("default");
     context.add_audit_detail(&format!(" every {interval_ms} ms, keep {rule}, to {destination}"));
     let mut schedule = RestorePointSchedule::default();

@@ -294,3 +294,15 @@ async fn controller_errors_have_distinct_codes() {
         assert_eq!(refused(&stand.ask(line, &[], body).await), lost, "{line}");
     }
 }
+
+/// A retention rule that no recorder could follow does not replace the schedule of restore points.
+#[tokio::test]
+async fn a_bad_retention_rule_is_refused() {
+    let stand = stand().await;
+    for keep in ["", "7", "2d:1h"] {
+        let body = json!({"destination": "/p", "interval_ms": 1_000, "keep": keep}).to_string();
+        let answer = stand.ask("PUT /v1/cluster/restore-points/schedule", &[], body.as_bytes()).await;
+        assert_eq!(refused(&answer), none(400, "bad_request"));
+        assert!(answer.json()["detail"].as_str().unwrap().to_lowercase().contains("period"), "{answer:?}");
+    }
+}

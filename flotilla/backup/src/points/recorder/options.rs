@@ -3,8 +3,8 @@
 use crate::backup::node_disk::NodeDisk;
 use crate::error::Error;
 use crate::format::manifest::BackupManifest;
-use crate::points::retention_rule::PointRetention;
 use crate::store::path::BackupPath;
+use shardctrler::PointRetention;
 use std::path::PathBuf;
 use std::time::Duration;
 

@@ -2,10 +2,10 @@
 
 use crate::points::catalog::{CatalogPoint, PointSummary, index_of, link_points};
 use crate::points::compaction_plan::{CHAIN_TARGET, PointRewrite, plan_pruning, plan_shortening};
-use crate::points::retention_rule::PointRetention;
 use crate::store::point_name::{PointKey, PointName};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use shardctrler::PointRetention;
 
 const FULL_BYTES: u64 = 1 << 40;
 

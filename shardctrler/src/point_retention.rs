@@ -18,6 +18,7 @@ const GAP_DIVISOR: u64 = 8;
 /// Which restore points stay. The default, `all:2h,1h:2d,1d:14d`, keeps all for two hours, one an hour for two days, and one a day
 /// for two weeks.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct PointRetention {
     /// Both times rise. The first tier keeps all points, if only for 0 ms.
     tiers: Vec<RetentionTier>,
@@ -32,14 +33,16 @@ struct RetentionTier {
 
 impl PointRetention {
     /// The recording time between points that were taken at these times by a recorder with this `interval`.
-    pub(super) fn counted_gap_ms(&self, previous_ms: u64, taken_ms: u64, interval: Duration) -> u64 {
+    #[doc(hidden)]
+    pub fn counted_gap_ms(&self, previous_ms: u64, taken_ms: u64, interval: Duration) -> u64 {
         let first_ms = self.tiers.iter().map(|tier| tier.duration_ms).find(|ms| *ms > 0).unwrap_or(0);
         let gap_ms_max = (first_ms / GAP_DIVISOR).max(to_millis(interval).saturating_mul(2));
         taken_ms.checked_sub(previous_ms).map_or(to_millis(interval), |gap_ms| gap_ms.min(gap_ms_max))
     }
 
     /// The last tier that keeps a point which follows one of `previous_ms`.
-    pub(super) fn tier_of(&self, previous_ms: Option<u64>, recorded_ms: u64) -> usize {
+    #[doc(hidden)]
+    pub fn tier_of(&self, previous_ms: Option<u64>, recorded_ms: u64) -> usize {
         let begins_period = |tier: &RetentionTier| {
             previous_ms
                 .is_none_or(|ms| ms.checked_div(tier.period_ms) < recorded_ms.checked_div(tier.period_ms))
@@ -49,7 +52,8 @@ impl PointRetention {
 
     /// Whether the next tier has taken over from a point of `tier`. The points of a period go together, so that their changes are
     /// merged once.
-    pub(super) fn is_thinned(&self, tier: usize, recorded_ms: u64, now_ms: u64) -> bool {
+    #[doc(hidden)]
+    pub fn is_thinned(&self, tier: usize, recorded_ms: u64, now_ms: u64) -> bool {
         self.tiers.get(tier + 1).is_some_and(|next| {
             let period_end_ms = (recorded_ms - recorded_ms % next.period_ms).saturating_add(next.period_ms);
             now_ms >= period_end_ms.saturating_add(self.tiers[tier].duration_ms)
@@ -57,7 +61,8 @@ impl PointRetention {
     }
 
     /// The age at which any point expires. With one more period, the rule's whole duration can be restored.
-    pub(super) fn age_ms_max(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn age_ms_max(&self) -> u64 {
         self.tiers.last().map_or(u64::MAX, |tier| tier.duration_ms.saturating_add(tier.period_ms))
     }
 }
