@@ -96,3 +96,23 @@ impl BackupCopyRegistry {
             .collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A copy lives as long as it is kept alive, and a late request does not revive it.
+    #[tokio::test(start_paused = true)]
+    async fn a_copy_ends_once_nobody_keeps_it_alive() {
+        let (copies, copy) = (BackupCopyRegistry::default(), ShardCopyId(1));
+        assert!(matches!(copies.begin_copy(&KvMachine::new(), copy, true), ReplicaBackupReply::Begun { .. }));
+        for _ in 0..5 {
+            tokio::time::sleep(IDLE_TIMEOUT / 2).await;
+            assert!(copies.take_idle_copies().is_empty());
+            assert_eq!(copies.keep_alive(copy, 0), ReplicaBackupReply::Done);
+        }
+        tokio::time::sleep(IDLE_TIMEOUT).await;
+        assert_eq!(copies.take_idle_copies(), [copy]);
+        assert_eq!(copies.keep_alive(copy, 0), ReplicaBackupReply::Ended);
+    }
+}

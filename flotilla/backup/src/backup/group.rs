@@ -308,7 +308,11 @@ impl GroupCopyDownload {
         };
         let (number, mut tasks) = (Arc::<AtomicU64>::default(), JoinSet::new());
         if is_continuous {
-            tasks.spawn_boxed(keep_copy_alive(client.clone(), (node, group), copy, number.clone()));
+            let client = client.clone();
+            tasks.spawn_boxed(keep_copy_alive(copy, number.clone(), move |step| {
+                let client = client.clone();
+                async move { send_backup_request(&client, (node, group), step).await }
+            }));
         }
         Ok(Self {
             client: client.clone(),
@@ -392,17 +396,16 @@ impl ChunkedCopy for GroupCopyDownload {
 }
 
 /// The next fetch finds out whether the copy was lost.
-async fn keep_copy_alive(
-    client: Client,
-    replica: (NodeId, GroupId),
+async fn keep_copy_alive<F: Future<Output = Result<ReplicaBackupReply, BackupCopyError>>>(
     copy: ShardCopyId,
     received: Arc<AtomicU64>,
+    mut send: impl FnMut(BackupStep) -> F,
 ) {
     loop {
         sleep(KEEP_ALIVE_INTERVAL).await;
         let step = BackupStep::KeepAlive { copy, received: received.load(Ordering::Relaxed) };
-        if let Err(error) = send_backup_request(&client, replica, step).await {
-            tracing::debug!(group = %replica.1, ?error, "cannot keep the copy alive");
+        if let Err(error) = send(step).await {
+            tracing::debug!(?copy, ?error, "cannot keep the copy alive");
         }
     }
 }
@@ -440,5 +443,18 @@ mod tests {
         assert!(!is_lost(&[cut_off.clone(), cut_off.clone(), (piece(), true), cut_off.clone()]));
         assert!(is_lost(&[cut_off.clone(), (piece(), false), cut_off.clone(), (piece(), false), cut_off]));
         assert!(is_lost(&[(Some(ReplicaBackupReply::Ended), true)]) && is_lost(&[(refused(), false)]));
+    }
+
+    /// Keeping a copy alive outlasts failed requests, and confirms the chunks that have arrived by then.
+    #[tokio::test(start_paused = true)]
+    async fn a_copy_is_kept_alive_after_failures() {
+        let (copy, received, mut sent) = (ShardCopyId(1), Arc::<AtomicU64>::default(), Vec::new());
+        let keeping = keep_copy_alive(copy, received.clone(), |step| {
+            sent.push(step);
+            received.store(7, Ordering::Relaxed);
+            std::future::ready(Err(BackupCopyError::Transient("no reply".into())))
+        });
+        tokio::time::timeout(KEEP_ALIVE_INTERVAL * 7 / 2, keeping).await.unwrap_err();
+        assert_eq!(sent, [0, 7, 7].map(|received| BackupStep::KeepAlive { copy, received }));
     }
 }
