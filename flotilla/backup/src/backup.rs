@@ -34,7 +34,7 @@ use crate::store::path::BackupPath;
 use client::{Client, ClusterTopology};
 use clock::cluster_clock_offset_ms;
 use cluster_copy::ClusterCopier;
-use collection_hold::CollectionHold;
+use collection_hold::{CollectionHold, CollectionHoldPurpose};
 use files::{ChunkSource, omit_files};
 use futures_util::future::LocalBoxFuture;
 use kvserver::service::BackupStatusJson;
@@ -219,7 +219,7 @@ async fn write_backup(context: &Context, options: &BackupOptions) -> Result<Back
             CollectionHold::run_while_held(
                 client,
                 chunks.clone(),
-                options.allow_partial,
+                CollectionHoldPurpose::Backup { allows_partial: options.allow_partial },
                 context.observer.clone(),
                 writing,
             )

@@ -23,12 +23,26 @@ use tokio::time::{sleep, timeout};
 const TTL: Duration = Duration::from_secs(120);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(20);
 
-/// How often the hold is renewed while the work makes no step: for 15 minutes. A dead mount blocks it forever, and the chunks of deleted
-/// files would fill the nodes' disks.
+/// How often a restore point's hold is renewed while the work makes no step: for 15 minutes. A dead mount blocks it forever, and the
+/// chunks of deleted files would fill the nodes' disks.
 const STALLED_RENEWALS_MAX: u32 = 45;
 
 /// How long the finished command waits for the hold's end.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What a hold is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CollectionHoldPurpose {
+    Backup { allows_partial: bool },
+    RestorePoint,
+}
+
+impl CollectionHoldPurpose {
+    /// A damaged point is soon followed by a complete one, but a backup is not.
+    fn renews_after(self, stalled_renewals: u32) -> bool {
+        self != Self::RestorePoint || stalled_renewals < STALLED_RENEWALS_MAX
+    }
+}
 
 /// One command's hold on collection.
 pub(crate) struct CollectionHold {
@@ -47,7 +61,7 @@ impl CollectionHold {
     pub(crate) async fn run_while_held<T>(
         client: Client,
         chunks: Arc<ChunkClient>,
-        allows_partial: bool,
+        purpose: CollectionHoldPurpose,
         observer: Arc<dyn Observer>,
         work: impl Future<Output = T>,
     ) -> T {
@@ -60,21 +74,22 @@ impl CollectionHold {
             is_needed: AtomicBool::new(false),
             stalled_renewals: AtomicU32::new(0),
         });
+        let allows_partial = purpose == CollectionHoldPurpose::Backup { allows_partial: true };
         await_first_hold(hold.renew(), allows_partial, &*hold.observer).await;
         let mut work = pin!(work);
         let steps = poll_fn(|context| {
             hold.stalled_renewals.store(0, Ordering::Relaxed);
             work.as_mut().poll(context)
         });
-        let output = run_with_renewal(steps, hold.clone().renew_forever()).await;
+        let output = run_with_renewal(steps, hold.clone().renew_forever(purpose)).await;
         hold.release().await;
         output
     }
 
-    async fn renew_forever(self: Arc<Self>) {
+    async fn renew_forever(self: Arc<Self>, purpose: CollectionHoldPurpose) {
         loop {
             sleep(RENEWAL_INTERVAL).await;
-            if self.stalled_renewals.fetch_add(1, Ordering::Relaxed) < STALLED_RENEWALS_MAX {
+            if purpose.renews_after(self.stalled_renewals.fetch_add(1, Ordering::Relaxed)) {
                 self.renew().await;
             }
         }
@@ -164,5 +179,13 @@ mod tests {
             let waiting = await_first_hold(std::future::pending(), allows_partial, &Silent);
             assert_eq!(timeout(SKIP_AFTER * 2, waiting).await.is_ok(), allows_partial);
         }
+    }
+
+    /// A backup keeps its hold however long its destination stalls.
+    #[test]
+    fn only_a_stalled_point_gives_up_its_hold() {
+        use CollectionHoldPurpose::{Backup, RestorePoint};
+        assert!(Backup { allows_partial: false }.renews_after(u32::MAX));
+        assert!(RestorePoint.renews_after(0) && !RestorePoint.renews_after(STALLED_RENEWALS_MAX));
     }
 }

@@ -3,7 +3,7 @@
 use super::options::{RecordedPoint, RecorderOptions};
 use super::writer::{PointDraft, PointWriter, WrittenPoint, free_recorded_changes, whole_shards};
 use crate::backup::cluster_copy::{BackupClusterMetadata, ClusterCopier, ClusterSnapshot};
-use crate::backup::collection_hold::CollectionHold;
+use crate::backup::collection_hold::{CollectionHold, CollectionHoldPurpose};
 use crate::backup::files::{ChunkSource, omit_files};
 use crate::backup::group::GroupCopyDownload;
 use crate::backup::pacing::BackupPacer;
@@ -97,8 +97,14 @@ impl<'a> PointRecorder<'a> {
         match without_files {
             true => work.await,
             false => {
-                CollectionHold::run_while_held(source.client.clone(), chunks.clone(), false, observer, work)
-                    .await
+                CollectionHold::run_while_held(
+                    source.client.clone(),
+                    chunks.clone(),
+                    CollectionHoldPurpose::RestorePoint,
+                    observer,
+                    work,
+                )
+                .await
             }
         }
     }

@@ -394,3 +394,21 @@ fn a_continuous_copy_is_aborted_first() {
     let machine = &cluster.groups.machines[0];
     assert!(machine.backup_next(COPY, 1).is_err() && machine.backup_next(other, 1).is_ok());
 }
+
+/// A chunk that is gone when a point reads it, as after a lapsed hold, marks each point as damaged until its owner is deleted.
+#[tokio::test]
+async fn a_point_never_hides_a_missing_chunk() {
+    let (mut cluster, owner) = (RecordedCluster::new(6), b"data/1/{0}/entry/0");
+    assert_eq!(cluster.record_and_compare("before").await.manifest.lost_chunks(), 0);
+    let blob = Blob { id: "1".repeat(32).parse().unwrap(), length: 1 };
+    let entry = proto::encode(&([0_u8; 4], Some(blob), [0_u8; 4]));
+    cluster.set_key(TOPICS, owner, Some(&entry[..]), KeyExpiry::Forever);
+    for restarts in [false, false, true, false] {
+        if restarts {
+            cluster.restart_recorder();
+        }
+        assert_eq!(cluster.record_and_compare("owned").await.manifest.lost_chunks(), 1);
+    }
+    cluster.set_key(TOPICS, owner, None, KeyExpiry::Forever);
+    assert!(cluster.record_and_compare("deleted").await.manifest.damage.is_none());
+}
