@@ -27,7 +27,7 @@ pub(crate) enum ChunkSource<'a> {
 
 impl ChunkSource<'_> {
     /// `None` if the chunk is lost.
-    async fn read_chunk(self, blob: Blob, number: u32) -> Result<Option<Bytes>, Error> {
+    pub(crate) async fn read_chunk(self, blob: Blob, number: u32) -> Result<Option<Bytes>, Error> {
         match self {
             Self::Cluster(client) => client.read_chunk(blob, number).await.map_err(|why| {
                 Error::Failed(format!(

@@ -9,6 +9,7 @@
 
 mod attempt;
 mod inventory;
+mod lost_chunks;
 pub(crate) mod options;
 #[cfg(test)]
 mod tests;

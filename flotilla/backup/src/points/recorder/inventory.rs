@@ -114,6 +114,11 @@ impl IncrementalInventory {
         self.blobs.get(&id).is_some_and(|blob| blob.is_included(self.includes_recorded))
     }
 
+    /// The blob `id`, which the next point must have.
+    pub(super) fn blob(&self, id: BlobId) -> Blob {
+        Blob { id, length: self.blobs[&id].length }
+    }
+
     /// The length of each blob that the next point has and the last one lacks.
     pub(super) fn new_blobs(&self) -> BTreeMap<BlobId, u64> {
         let new = self.changes().filter(|(id, blob)| blob.stored_length.is_none() && self.includes(*id));

@@ -4,6 +4,7 @@
 //! same base, and it does not matter whether the failed commit has taken effect.
 
 use super::inventory::IncrementalInventory;
+use super::lost_chunks::LostChunkProber;
 use crate::backup::assembly::{
     ClusterDataTotals, ClusterSnapshotEntryIter, EntryFilter, WrittenEntries, write_difference,
 };
@@ -23,6 +24,7 @@ use crate::observer::{Observer, Stage, report_liveness};
 use crate::store::path::BackupPath;
 use key_files::backup_entry::EntrySortKey;
 use proto::{GroupKnownSpaces, ShardId, SpaceId, SpaceLookupStatus};
+use service_host::chunks::BlobId;
 use std::path::PathBuf;
 
 pub(super) type BorrowedSnapshot<'a> = ClusterSnapshot<&'a mut PartialGroupSnapshot>;
@@ -32,6 +34,7 @@ pub(super) type BorrowedSnapshot<'a> = ClusterSnapshot<&'a mut PartialGroupSnaps
 pub(super) struct PointWriter {
     last: Option<LastPoint>,
     inventory: IncrementalInventory,
+    prober: LostChunkProber,
 }
 
 struct LastPoint {
@@ -81,13 +84,20 @@ impl PointWriter {
     ) -> Result<WrittenPoint, Error> {
         let (entries, is_resync) =
             self.write_entries(copied, inherited, draft.folder(), &mut pace, observer).await?;
-        let files = StoredFiles::new(self.inventory.new_blobs(), &[]);
-        let missing = find_missing_chunks(&files, inherited, observer).await?;
+        let (recovered, mut lost_chunks) = self.probe_lost_chunks(chunks, observer).await;
+        let mut blobs = self.inventory.new_blobs();
+        let mut missing =
+            find_missing_chunks(&StoredFiles::new(blobs.clone(), &[]), inherited, observer).await?;
+        blobs.extend(recovered.iter().map(|(id, _)| (*id, self.inventory.blob(*id).length)));
+        missing.extend(recovered);
+        let files = StoredFiles::new(blobs, &[]);
         let wanted_bytes = chunk_bytes(&files, &missing);
         let (packs, lost) = copy_chunks(chunks, draft.folder(), (&files, missing), pace, observer).await?;
         let bytes = entries.bytes + wanted_bytes - chunk_bytes(&files, &lost);
-        let (lost_chunks, damage) =
-            self.update_damage(lost, &known, (draft.folder(), &entries.parts[..]), inherited).await?;
+        lost_chunks.extend(lost);
+        let damage = self
+            .describe_damage(&lost_chunks, &known, (draft.folder(), &entries.parts[..]), inherited)
+            .await?;
         let has_estimated_totals = whole_shards(copied).contains(&false);
         let contents = DraftContents {
             totals: if has_estimated_totals { estimate_totals(copied) } else { entries.totals },
@@ -149,22 +159,39 @@ impl PointWriter {
         ))
     }
 
-    /// Adds the chunks that earlier points lacked to the newly `lost` ones. Their owners are searched only if one has changed.
-    async fn update_damage(
+    /// Of the chunks that the last point lacks and the next one needs: those that are readable again, and the others.
+    async fn probe_lost_chunks(
+        &mut self,
+        chunks: ChunkSource<'_>,
+        observer: &dyn Observer,
+    ) -> (ChunkSet, ChunkSet) {
+        let inventory = &self.inventory;
+        let mut lost = self.last.as_ref().map(|last| last.lost_chunks.clone()).unwrap_or_default();
+        lost.retain(|(blob, _)| inventory.includes(*blob));
+        // An error must not fail the point, which names the chunk as lost.
+        let is_readable = async |id: BlobId, number: u32| {
+            matches!(chunks.read_chunk(inventory.blob(id), number).await, Ok(Some(_)))
+        };
+        let progress = observer.begin_stage(Stage::CopyChunks);
+        let recovered = report_liveness(&*progress, self.prober.find_readable(&lost, is_readable)).await;
+        lost.retain(|chunk| !recovered.contains(chunk));
+        (recovered, lost)
+    }
+
+    /// Searches the chain for the owners of the `lost` chunks only if these or their owners have changed.
+    async fn describe_damage(
         &self,
-        mut lost: ChunkSet,
+        lost: &ChunkSet,
         known: &BackupManifest,
         (folder, parts): (&BackupPath, &[PartChecksum]),
         inherited: &[StoredBackup],
-    ) -> Result<(ChunkSet, Option<BackupDamage>), Error> {
-        lost.extend(self.last.iter().flat_map(|last| &last.lost_chunks));
-        if !lost.iter().any(|(blob, _)| self.inventory.changed_blobs.contains(blob)) {
-            return Ok((lost, self.last_manifest().and_then(|last| last.damage.clone())));
+    ) -> Result<Option<BackupDamage>, Error> {
+        let has_same_owners = !lost.iter().any(|(blob, _)| self.inventory.changed_blobs.contains(blob));
+        match &self.last {
+            _ if lost.is_empty() => Ok(None),
+            Some(last) if has_same_owners && last.lost_chunks == *lost => Ok(last.manifest.damage.clone()),
+            _ => find_damage(&known.spaces, folder, parts, &self.open_chain(inherited, folder)?, lost).await,
         }
-        lost.retain(|(blob, _)| self.inventory.includes(*blob));
-        let damage =
-            find_damage(&known.spaces, folder, parts, &self.open_chain(inherited, folder)?, &lost).await?;
-        Ok((lost, damage))
     }
 
     /// The base's chain, through the connection of `store`.
