@@ -3,6 +3,7 @@
 use super::manifest::{BackupManifest, FORMAT_POINT, SEALED_MANIFEST, SUMS};
 use super::parts::PartChecksum;
 use crate::error::Error;
+use crate::random_id::random_u64;
 use crate::store::encryption::EncryptionHeader;
 use crate::store::path::{BackupPath, MANIFEST};
 use crate::store::s3::{S3Folder, S3FolderLock};
@@ -124,6 +125,20 @@ impl PartialBackupGuard {
             }
         }
     }
+}
+
+/// Checks that `folder` takes a draft with a file.
+pub(crate) fn check_writable(folder: &BackupPath) -> Result<(), Error> {
+    let draft = PartialBackupGuard::new(folder.join(format!("probe-{:016x}", random_u64())))?;
+    // A draft in a bucket has already written its lock.
+    if folder.is_remote() {
+        return Ok(());
+    }
+    draft
+        .folder()
+        .join_plain("probe")
+        .write_plain_file("probe")
+        .map_err(|error| folder.io_failure("write", error))
 }
 
 /// The name that the local draft `name` gets when it is committed.

@@ -10,6 +10,8 @@
 mod attempt;
 mod inventory;
 mod lost_chunks;
+#[cfg(test)]
+mod node_tests;
 pub(crate) mod options;
 #[cfg(test)]
 mod tests;
@@ -20,7 +22,7 @@ use crate::automation::pauses::may_prune_backups;
 use crate::cluster::connector::Context;
 use crate::error::Error;
 use attempt::PointRecorder;
-use futures_util::future::LocalBoxFuture;
+use futures_util::future::{FutureExt, LocalBoxFuture};
 use options::{RecorderEvent, RecorderOptions};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -48,7 +50,7 @@ pub fn record_points<'a>(
         let recorded = record_at_intervals(&mut recorder, &mut on_event).await;
         recorder.release_copies().await;
         if let Some(compactor) = recorded? {
-            compactor.finish().await;
+            options.run_while_room(compactor.finish().map(Ok)).await?;
         }
         Ok(())
     })
@@ -61,16 +63,13 @@ async fn record_at_intervals(
     let (context, options) = (recorder.context, recorder.options);
     let (mut compactor, mut count, mut delay) = (None::<BackgroundCompactor>, 0_u64, Duration::ZERO);
     let (mut retry_delay, mut failing_since) = (FIRST_RETRY_DELAY, None::<Instant>);
-    let node_data = options
-        .node_disk
-        .data_beside(&[options.folder.scratch_folder().as_path(), options.folder.address.as_path()]);
     while options.count.is_none_or(|wanted| count < wanted) {
         // Compaction writes during the wait, too.
         let attempt = Box::pin(async {
             sleep(delay).await;
             Ok(recorder.record_point().await)
         });
-        let attempt = options.node_disk.run_while_room(node_data, attempt).await;
+        let attempt = options.run_while_room(attempt).await;
         match attempt {
             Ok(Ok(point)) => {
                 let (duration, ended_at) = (point.duration, Instant::now());

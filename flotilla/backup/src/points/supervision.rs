@@ -6,8 +6,7 @@ use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT, fetch_cluster_id};
 use crate::cluster::connector::{AdminCall, Context};
 use crate::cluster::space_list::{check_no_restore, fetch_latest_spaces};
 use crate::error::Error;
-use crate::format::draft::PartialBackupGuard;
-use crate::random_id::random_u64;
+use crate::format::draft::check_writable;
 use kvserver::service::RestorePointStatusJson;
 use serde_json::json;
 use shardctrler::BackupRecord;
@@ -20,7 +19,6 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 pub async fn probe_recorder(context: &Context, options: &RecorderOptions) -> Result<(), Error> {
     let client = context.connector.connect(DEFAULT_TIMEOUT).await?;
     check_no_restore(&fetch_latest_spaces(&client, context).await?)?;
-    let name = format!("probe-{:016x}", random_u64());
     let (cluster_id, folder) = (fetch_cluster_id(context).await?, &options.folder);
     PointFolder::open(
         folder,
@@ -29,19 +27,7 @@ pub async fn probe_recorder(context: &Context, options: &RecorderOptions) -> Res
         options.interval,
         context.observer.clone(),
     )?;
-    let draft = PartialBackupGuard::new(folder.join(name))?;
-    let write = async {
-        // A draft in a bucket has already written its lock.
-        if folder.is_remote() {
-            return Ok(());
-        }
-        draft
-            .folder()
-            .join_plain("probe")
-            .write_plain_file("probe")
-            .map_err(|error| folder.io_failure("write", error))
-    };
-    options.node_disk.run_while_room(options.node_disk.data_on_disk_of(&draft), write).await
+    options.run_while_room(async { check_writable(folder) }).await
 }
 
 /// The record of `point`, or why it does not count as the cluster's last one.

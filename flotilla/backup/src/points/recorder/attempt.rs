@@ -14,6 +14,7 @@ use crate::cluster::chunk_client::ChunkClient;
 use crate::cluster::connector::Context;
 use crate::cluster::space_list::SpaceListFetcher;
 use crate::error::Error;
+use crate::format::draft::check_writable;
 use crate::format::manifest::{BackupManifest, StoredBackup};
 use crate::observer::{Stage, report_liveness};
 use crate::points::folder::{NewPoint, PointFolder};
@@ -40,6 +41,8 @@ pub(super) struct PointRecorder<'a> {
     copies: Vec<GroupCopyDownload>,
     writer: PointWriter,
     unstored_snapshots: u32,
+    /// Whether the last attempt failed.
+    is_retrying: bool,
 }
 
 impl<'a> PointRecorder<'a> {
@@ -56,6 +59,7 @@ impl<'a> PointRecorder<'a> {
             copies: Vec::new(),
             writer: PointWriter::default(),
             unstored_snapshots: 0,
+            is_retrying: false,
         })
     }
 
@@ -63,6 +67,7 @@ impl<'a> PointRecorder<'a> {
     pub(super) async fn record_point(&mut self) -> Result<RecordedPoint, Error> {
         let began_at = Instant::now();
         let recorded = self.try_record(began_at).await;
+        self.is_retrying = recorded.is_err();
         if self.unstored_snapshots >= UNSTORED_SNAPSHOTS_MAX {
             self.start_afresh().await;
         }
@@ -116,6 +121,10 @@ impl<'a> PointRecorder<'a> {
         // On a node, a missing folder may be a missing mount, with the node's own disk below it.
         if !path.is_remote() && self.options.node_disk.node_data.is_none() && !path.address.is_dir() {
             create_folders_durably(&path.address).map_err(|error| path.io_failure("create", error))?;
+        }
+        // A full or read-only destination still lists. Each retry would pause writes, and soon copy the whole cluster again.
+        if self.is_retrying {
+            check_writable(path)?;
         }
         if let Some(last) = self.writer.last_manifest() {
             if self.folder.has_intact_point(&last.id)? {

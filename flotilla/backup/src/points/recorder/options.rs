@@ -25,6 +25,19 @@ pub struct RecorderOptions {
     pub node_disk: NodeDisk,
 }
 
+impl RecorderOptions {
+    /// Runs `work`, and drops it if the node's disk runs short and holds the points or their temporary files.
+    pub(crate) async fn run_while_room<T>(
+        &self,
+        work: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let data = self
+            .node_disk
+            .data_beside(&[self.folder.scratch_folder().as_path(), self.folder.address.as_path()]);
+        self.node_disk.run_while_room(data, work).await
+    }
+}
+
 /// The outcome of one attempt.
 #[derive(Debug)]
 pub enum RecorderEvent {
