@@ -127,10 +127,11 @@ impl RecorderTerm<'_> {
         }
     }
 
-    /// Returns when other nodes may have ended the term.
+    /// Returns when other nodes may have ended the term, and points fail. One that succeeds goes on: the controller may be down for all
+    /// nodes, and a second recorder does no harm.
     async fn send_heartbeats(&self, mut reports: watch::Receiver<RecorderReport>) {
         let (mut confirmed_at, mut confirmed_point, mut was_failing) = (Instant::now(), None, false);
-        while confirmed_at.elapsed() <= self.heartbeat_timeout() {
+        while confirmed_at.elapsed() <= self.heartbeat_timeout() || reports.borrow().failures < FAILURES_MIN {
             let mut report = reports.borrow_and_update().clone();
             match (&report.error, std::mem::replace(&mut was_failing, report.error.is_some())) {
                 (Some(error), false) => tracing::error!(node = %self.id, error, "restore points fail"),

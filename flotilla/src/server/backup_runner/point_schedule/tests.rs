@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 struct FakeCluster {
     state: RestorePointState,
     cut_off: Option<u64>,
+    is_controller_down: bool,
     without_destination: Vec<u64>,
     /// Whether recorders exit although probes succeed.
     crashes: bool,
@@ -18,11 +19,22 @@ struct FakeCluster {
     attempts: [u64; 4],
 }
 
+impl FakeCluster {
+    fn reaches_controller(&self, node: u64) -> bool {
+        !self.is_controller_down && self.cut_off != Some(node)
+    }
+}
+
 struct FakeNode(u64, Arc<Mutex<FakeCluster>>);
 
 impl FakeNode {
     fn check_destination(&self) -> Result<(), String> {
-        if self.1.lock().unwrap().without_destination.contains(&self.0) { Err("down".into()) } else { Ok(()) }
+        let cluster = self.1.lock().unwrap();
+        if cluster.cut_off == Some(self.0) || cluster.without_destination.contains(&self.0) {
+            Err("down".into())
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -41,12 +53,12 @@ impl RecorderNode for FakeNode {
 
     fn fetch_state(&self) -> BoxFuture<'_, Option<RestorePointState>> {
         let cluster = self.1.lock().unwrap();
-        Box::pin(ready((cluster.cut_off != Some(self.0)).then(|| cluster.state.clone())))
+        Box::pin(ready(cluster.reaches_controller(self.0).then(|| cluster.state.clone())))
     }
 
     fn send_change(&self, change: RestorePointChange) -> BoxFuture<'_, bool> {
         let mut cluster = self.1.lock().unwrap();
-        Box::pin(ready(cluster.cut_off != Some(self.0) && cluster.state.apply_change(&change).is_ok()))
+        Box::pin(ready(cluster.reaches_controller(self.0) && cluster.state.apply_change(&change).is_ok()))
     }
 
     fn probe<'a>(&'a self, _: &'a RestorePointState) -> BoxFuture<'a, Result<(), String>> {
@@ -107,9 +119,22 @@ async fn a_silent_node_is_replaced() {
     cluster.lock().unwrap().cut_off = Some(1);
     minutes(2).await;
     assert!(matches!(cluster.lock().unwrap().starts[..], [1, 2 | 3]));
+    minutes(1).await;
     let attempts = cluster.lock().unwrap().attempts[1];
     minutes(10).await;
     assert_eq!(cluster.lock().unwrap().attempts[1], attempts);
+}
+
+/// Points go on while the controller is down, and the same recorder continues afterwards.
+#[tokio::test(start_paused = true)]
+async fn points_outlast_the_controller() {
+    let cluster = run_for(5, FakeCluster::default()).await;
+    for is_down in [true, false] {
+        cluster.lock().unwrap().is_controller_down = is_down;
+        minutes(30).await;
+    }
+    let cluster = cluster.lock().unwrap();
+    assert!(cluster.attempts[1] >= 64 && cluster.starts == [1], "{:?}", cluster.starts);
 }
 
 /// Neither a first point of five hours nor an outage for all nodes starts a second recorder. A fault of its node alone does.
