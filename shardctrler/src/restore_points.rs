@@ -106,7 +106,7 @@ pub enum RestorePointChange {
     Record {
         /// The point, or why there is none.
         outcome: Result<BackupRecord, String>,
-        /// The command's interval, if it means to go on.
+        /// The command's interval, or 0 when it is stopped on purpose. A run with `--count` has none, and changes no expectation.
         interval_ms: Option<u64>,
         /// Such a point does not stand in for scheduled ones with files.
         without_files: bool,
@@ -185,7 +185,7 @@ impl RestorePointState {
             }
             Record { outcome, interval_ms, without_files } => {
                 if self.schedule.is_none() {
-                    self.command_interval_ms = *interval_ms;
+                    self.command_interval_ms = interval_ms.or(self.command_interval_ms).filter(|ms| *ms > 0);
                     self.last_error = outcome.as_ref().err().map(|error| (None, truncated(error)));
                 }
                 if !without_files || self.schedule.as_ref().is_none_or(|it| it.without_files) {

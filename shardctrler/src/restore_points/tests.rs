@@ -48,3 +48,13 @@ fn points_of_a_command_count() {
     assert_eq!(ages(&[schedule(2_000, 0), record(false)]), (Some(30), Some(306_000)));
     assert_eq!(ages(&[schedule(3_000, 0), schedule(2_000, 50), record(true)]), (Some(100), Some(306_000)));
 }
+
+/// A single point by hand does not silence the alert for a recorder that has died; Ctrl-C does.
+#[test]
+fn a_counted_run_leaves_the_expectation() {
+    let record =
+        |interval_ms| Record { outcome: Ok(BackupRecord::new(70, "/c")), interval_ms, without_files: false };
+    for (later, limit_ms) in [(None, Some(303_000)), (Some(0), None)] {
+        assert_eq!(state_after(&[record(Some(1_000)), record(later)]).age_limit_ms(), limit_ms);
+    }
+}

@@ -52,7 +52,7 @@ pub async fn report_point_attempt(
         if continues { u64::try_from(options.interval.as_millis()).unwrap_or(u64::MAX) } else { 0 };
     let body = json!({
         "taken_ms": taken_ms, "location": location, "error": attempt.as_ref().err(), "interval_ms": interval_ms,
-        "without_files": options.without_files,
+        "has_count": options.count.is_some(), "without_files": options.without_files,
     });
     let call = AdminCall::post(RestorePointStatusJson::PATH, body);
     AdminClient::new(context, REPORT_TIMEOUT).send_if_supported(&call).await.map(drop)

@@ -153,7 +153,7 @@ async fn report_attempts(
     let mut has_warned = false;
     while attempts.changed().await.is_ok() {
         let Some(attempt) = attempts.borrow_and_update().clone() else { continue };
-        let reported = report_point_attempt(context, options, &attempt, options.count.is_none()).await;
+        let reported = report_point_attempt(context, options, &attempt, true).await;
         if let (Err(why), false) = (&reported, has_warned) {
             warn_unreported(why);
         }

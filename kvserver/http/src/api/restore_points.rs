@@ -87,6 +87,9 @@ struct PointAttemptJson {
     #[serde(default, deserialize_with = "deserialize_integer")]
     #[schemars(range(max = u64::MAX))]
     interval_ms: u64,
+    /// Whether the run has a fixed count of points. The interval is then ignored, and the cluster expects what it did before.
+    #[serde(default)]
+    has_count: bool,
     /// Whether the point leaves out files, topics, logs and metrics.
     #[serde(default)]
     without_files: bool,
@@ -103,10 +106,10 @@ async fn get_status(context: RequestContext<'_>) -> Result<Response, Problem> {
 async fn record_attempt(mut context: RequestContext<'_>) -> Result<Response, Problem> {
     context.caller.check_may_back_up()?;
     let changing = MapChangeOptions::from_context(&context)?;
-    let PointAttemptJson { taken_ms, location, error, interval_ms, without_files } =
+    let PointAttemptJson { taken_ms, location, error, interval_ms, has_count, without_files } =
         controller::parse_body(&mut context).await?;
     let point = BackupRecord::new(taken_ms.min(context.server.service.majority_time_ms()), &location);
-    let (outcome, interval_ms) = (error.map_or(Ok(point), Err), (interval_ms > 0).then_some(interval_ms));
+    let (outcome, interval_ms) = (error.map_or(Ok(point), Err), (!has_count).then_some(interval_ms));
     let change = RestorePointChange::Record { outcome, interval_ms, without_files };
     changing.send_cluster_change(ClusterChange::RestorePoints(change)).await
 }
