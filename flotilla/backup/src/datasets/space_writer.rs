@@ -5,19 +5,22 @@
 
 use crate::kinds::new_restore_plans;
 use client::{Client, Transaction, Value, WritePrecondition};
-use futures_util::TryStreamExt;
 use futures_util::future::try_join_all;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use operations::KeyLifetime;
 use proto::{Code, Error, IntoError};
 use service_host::RestorePlan;
 use service_host::dataset::{
-    DatasetRestore, DatasetWriter, Expiry, ItemChange, ItemClass, PlainSpace, ViewRecord,
+    DataStream, DatasetRestore, DatasetWriter, Expiry, ItemChange, ItemClass, PlainSpace, ViewRecord,
 };
 use std::time::Duration;
 
 /// The limits of one transaction, which one key may exceed. A key takes two of its 1,024 conditions and actions.
 const BATCH_KEYS_MAX: usize = 500;
 const BATCH_BYTES_MAX: usize = 512 << 10;
+
+/// They share the lock on the fence, and have no key in common.
+const CONCURRENT_BATCHES_MAX: usize = 8;
 
 /// How often a single key is tried while clients change it. A larger batch is halved instead.
 const CONFLICTS_MAX: u32 = 20;
@@ -38,6 +41,12 @@ struct PendingKeyWrite {
     record: Option<ViewRecord>,
 }
 
+impl PendingKeyWrite {
+    fn transaction_bytes(&self) -> usize {
+        2 * self.change.name.len() + self.record.as_ref().map_or(0, |record| record.value.len())
+    }
+}
+
 impl<'a> SpaceWriter<'a> {
     pub(super) fn new(
         restore: &'a DatasetRestore<'a>,
@@ -56,26 +65,41 @@ impl<'a> SpaceWriter<'a> {
         }
     }
 
-    /// Sends one transaction at a time, because each locks the fence's key.
     pub(super) async fn apply_changes(&self) -> Result<(), Error> {
-        let mut changes = self.restore.changes.read_changes();
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        // Batches that all write the same markers would conflict.
+        let has_markers = self.plain.is_some_and(|plain| !plain.change_markers.is_empty());
+        let concurrency = if has_markers { 1 } else { CONCURRENT_BATCHES_MAX };
+        let start = (self.restore.changes.read_changes().fuse().boxed_local(), None);
+        let batches = stream::try_unfold(start, |(mut changes, mut overflow)| async move {
+            let batch = self.read_batch(&mut changes, &mut overflow).await?;
+            Ok::<_, Error>((!batch.is_empty()).then_some((batch, (changes, overflow))))
+        });
+        batches.try_for_each_concurrent(concurrency, |batch| self.write_batch(batch)).await?;
+        self.raise_versions().await
+    }
+
+    /// Empty at the end. `overflow` carries the write that did not fit to the next batch.
+    async fn read_batch(
+        &self,
+        changes: &mut DataStream<'_, ItemChange>,
+        overflow: &mut Option<PendingKeyWrite>,
+    ) -> Result<Vec<PendingKeyWrite>, Error> {
+        let mut batch = Vec::from_iter(overflow.take());
+        let mut bytes = batch.first().map_or(0, PendingKeyWrite::transaction_bytes);
         while let Some(change) = changes.try_next().await? {
             if change.wanted.iter().chain(&change.current).any(|item| item.class == ItemClass::Metadata) {
                 self.writer.count_applied(&change);
                 continue;
             }
-            let record = self.read_wanted(&change).await?;
-            let size = 2 * change.name.len() + record.as_ref().map_or(0, |record| record.value.len());
-            if batch.len() == BATCH_KEYS_MAX || bytes + size > BATCH_BYTES_MAX {
-                self.write_batch(std::mem::take(&mut batch)).await?;
-                bytes = 0;
+            let write = PendingKeyWrite { record: self.read_wanted(&change).await?, change };
+            bytes += write.transaction_bytes();
+            if batch.len() == BATCH_KEYS_MAX || (bytes > BATCH_BYTES_MAX && !batch.is_empty()) {
+                *overflow = Some(write);
+                break;
             }
-            batch.push(PendingKeyWrite { change, record });
-            bytes += size;
+            batch.push(write);
         }
-        self.write_batch(batch).await?;
-        self.raise_versions().await
+        Ok(batch)
     }
 
     async fn read_wanted(&self, change: &ItemChange) -> Result<Option<ViewRecord>, Error> {
@@ -100,7 +124,7 @@ impl<'a> SpaceWriter<'a> {
     async fn write_batch(&self, batch: Vec<PendingKeyWrite>) -> Result<(), Error> {
         let mut pending = vec![(&batch[..], 0)];
         while let Some((writes, conflicts)) = pending.pop() {
-            if writes.is_empty() || self.try_write(writes).await? {
+            if self.try_write(writes).await? {
                 continue;
             }
             match writes {
