@@ -270,6 +270,7 @@ async fn write_backup_contents(
     let known = BackupManifest {
         highest_revision: copied.highest_revision(),
         shard_revisions: copied.shard_revisions(),
+        without_files: Some(options.without_files),
         position: timeline.as_ref().map(SortedBackupList::next_backup_position),
         ..known
     };

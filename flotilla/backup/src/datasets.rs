@@ -12,7 +12,7 @@ pub(crate) mod cluster_view;
 pub(crate) mod compare;
 pub(crate) mod expansion;
 pub(crate) mod kinds;
-mod ownership;
+pub(crate) mod ownership;
 mod record_file;
 pub(crate) mod selector;
 pub(crate) mod sorted_items;

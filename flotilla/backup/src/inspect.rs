@@ -5,6 +5,7 @@ use crate::datasets::compare::{CompareOptions, Comparison, ItemCount, compare_da
 use crate::datasets::expansion::{DatasetPair, find_datasets, require_items};
 use crate::datasets::selector::SelectorSet;
 use crate::error::Error;
+use crate::observer::Observer;
 use futures_util::TryStreamExt;
 use service_host::dataset::{DataView, Item, ItemClass};
 
@@ -38,9 +39,16 @@ pub async fn compare_backups(
     from: &BackupView,
     to: &BackupView,
     selectors: &SelectorSet,
+    observer: &dyn Observer,
 ) -> Result<Comparison, Error> {
     let views: [&dyn DataView; 2] = [from, to];
     require_items(selectors, &views).await?;
     let options = CompareOptions { deletes: true, ..CompareOptions::default() };
-    compare_datasets(find_datasets(selectors, &views).await?, to, from, options).await
+    let mut pairs = find_datasets(selectors, &views).await?;
+    let omits_files = [from, to].iter().any(|view| view.manifest().without_files == Some(true));
+    if omits_files && pairs.iter().any(DatasetPair::has_blobs) {
+        observer.warn("buckets and topics are not compared, because a backup was taken --without-files");
+        pairs.retain(|pair| !pair.has_blobs());
+    }
+    compare_datasets(pairs, to, from, options).await
 }

@@ -106,6 +106,13 @@ impl Restore {
         replace_retired_tokens(client).await.map_err(|error| error.into_unfinished(state, ""))
     }
 
+    /// After a failure, says what waits for the restore and how to abandon it, if it has begun.
+    pub fn warn_if_begun(&self, context: &Context) {
+        if self.spaces.is_some() {
+            spaces::warn_of_unfinished_restore(context);
+        }
+    }
+
     /// Gives spaces back the rules that were lifted for the restore, as far as the cluster allows.
     pub async fn reinstate_space_rules(&mut self) {
         if let Some(spaces) = self.spaces.as_mut().filter(|spaces| spaces.has_pending_spaces()) {
@@ -245,6 +252,7 @@ async fn load_in_bulk(
     let run = spaces.take_over_restore().await?;
     if let Some(full) = full {
         spaces.remove_restore_space().await?;
+        restore.spaces = None;
         return Err(full);
     }
     pauses.pause(&contents.rules.names(), &review).await?;

@@ -199,6 +199,7 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
     let written = run_until_signal(&mut signals, writing, ": run the same command to resume").await;
     if written.is_err() {
         reinstate_space_rules(&mut restore, &mut signals).await;
+        restore.warn_if_begun(&context);
     }
     let report = written?;
     finish_restore(&restore, &mut signals).await?;

@@ -1,10 +1,10 @@
 //! Turns selectors into the datasets that they mean, and refuses those that select nothing.
 
+use super::backup_view::BackupView;
 use super::kinds::{BUCKET, REDIS_DATABASE, TOPIC, dataset_kinds, find_kind, find_kind_of};
 use super::ownership::{ApplicationRecords, name_in_application};
 use super::selector::{Selector, SelectorSet, whole_dataset};
 use crate::error::Error;
-use crate::kinds::names_blobs;
 use crate::observer::Observer;
 use applications::parse_application_name;
 use common::sort::SortIndirect;
@@ -34,6 +34,11 @@ impl DatasetPair {
         Self { kind: kind.clone(), source: selection.clone(), destination: selection }
     }
 
+    /// Whether `--without-files` leaves it out.
+    pub(crate) fn has_blobs(&self) -> bool {
+        [BUCKET, TOPIC].contains(&self.kind.name())
+    }
+
     fn rename_destination(&mut self, name: &str) {
         match &mut self.destination.items {
             ItemFilter::All => name.clone_into(&mut self.destination.dataset),
@@ -51,11 +56,12 @@ impl fmt::Display for DatasetPair {
 /// The pairs of a restore, whose destinations are disjoint. An application, and everything, include what only `current` has.
 pub(crate) async fn expand_selectors(
     set: &SelectorSet,
-    wanted: &dyn DataView,
+    wanted: &BackupView,
     current: &dyn DataView,
     observer: &dyn Observer,
 ) -> Result<Vec<DatasetPair>, Error> {
-    RestoreExpander { kinds: dataset_kinds(), wanted, current, observer }.expand_set(set).await
+    let covers_files = wanted.manifest().covers_files();
+    RestoreExpander { kinds: dataset_kinds(), wanted, covers_files, current, observer }.expand_set(set).await
 }
 
 /// What the selectors name in any of the `views`, each once and under its own name.
@@ -90,6 +96,8 @@ pub(crate) async fn require_items(set: &SelectorSet, views: &[&dyn DataView]) ->
 struct RestoreExpander<'a> {
     kinds: Vec<Rc<dyn DatasetKind>>,
     wanted: &'a dyn DataView,
+    /// Whether `wanted` has all buckets and topics of its time.
+    covers_files: bool,
     current: &'a dyn DataView,
     observer: &'a dyn Observer,
 }
@@ -101,6 +109,10 @@ impl RestoreExpander<'_> {
             && set.selectors.first().is_none_or(|first| set.selectors.iter().any(|it| it != first))
         {
             return Err(Error::Invalid("--as renames one thing: select exactly one".to_owned()));
+        }
+        // An unset variable in a script must not widen the destination from a prefix to the whole dataset.
+        if new_name == Some("") {
+            return Err(Error::Invalid("--as is empty".to_owned()));
         }
         let mut pairs = if set.selectors.is_empty() { self.expand_everything().await? } else { Vec::new() };
         for selector in &set.selectors {
@@ -119,11 +131,24 @@ impl RestoreExpander<'_> {
     async fn expand_everything(&self) -> Result<Vec<DatasetPair>, Error> {
         let mut pairs = Vec::new();
         let all = [list_all(&self.kinds, self.wanted).await?, list_all(&self.kinds, self.current).await?];
+        let moved = ApplicationRecords::read(self.wanted)
+            .await?
+            .moved_databases(&ApplicationRecords::read(self.current).await?);
         for pair in remove_overlaps(all.concat())? {
+            let is_database =
+                |number: &String| pair.kind.name() == REDIS_DATABASE && *number == pair.source.dataset;
+            if moved.iter().any(|(_, new)| is_database(new)) {
+                continue;
+            }
             match self.describe_new_owner(&pair).await? {
                 Some(why) => self.observer.warn(&format!("{why}, and stays as it is")),
+                None if moved.iter().any(|(old, _)| is_database(old)) => {}
                 None => pairs.push(pair),
             }
+        }
+        for (old, new) in moved {
+            let kind = find_kind(&self.kinds, REDIS_DATABASE)?.clone();
+            pairs.push(DatasetPair { kind, source: whole_dataset(old), destination: whole_dataset(new) });
         }
         Ok(self.spare_omitted_files(pairs))
     }
@@ -167,7 +192,8 @@ impl RestoreExpander<'_> {
 
     /// The database that the application had goes to the one that it has, whatever their numbers.
     async fn pair_databases(&self, name: &str, new_name: &str) -> Result<Option<DatasetPair>, Error> {
-        let source = ApplicationRecords::read(self.wanted).await?.database_of(name).map(whole_dataset);
+        let before = ApplicationRecords::read(self.wanted).await?;
+        let source = before.database_of(name).map(whole_dataset);
         let destination =
             ApplicationRecords::read(self.current).await?.database_of(new_name).map(whole_dataset);
         let Some(selection) = source.as_ref().or(destination.as_ref()) else { return Ok(None) };
@@ -182,8 +208,8 @@ impl RestoreExpander<'_> {
             }
             Some(destination) => Ok(Some(DatasetPair { destination, ..pair })),
             None if has_data => Err(Error::Failed(format!(
-                "the backup has Redis data of {name}, but the cluster has no Redis database for {new_name}: run `flotilla app \
-                 create {new_name} --adopt` first"
+                "the backup has Redis data of {name}, but the cluster has no Redis database for {new_name}: run `{}` first",
+                before.creation_command(name, new_name)
             ))),
             None => Ok(None),
         }
@@ -203,11 +229,11 @@ impl RestoreExpander<'_> {
             .map(|(before, after)| format!("{pair} has passed from the application {before} to {after}")))
     }
 
-    /// A backup without bulk spaces may have been taken `--without-files`, so it is no reason to delete any.
+    /// A backup that may have left them out is no reason to delete any.
     fn spare_omitted_files(&self, mut pairs: Vec<DatasetPair>) -> Vec<DatasetPair> {
         let count = pairs.len();
-        if !self.wanted.space_names().iter().any(|space| names_blobs(space)) {
-            pairs.retain(|pair| ![BUCKET, TOPIC].contains(&pair.kind.name()));
+        if !self.covers_files {
+            pairs.retain(|pair| !pair.has_blobs());
         }
         if pairs.len() < count {
             self.observer.warn("the backup includes no files or topics, so the cluster's stay as they are");

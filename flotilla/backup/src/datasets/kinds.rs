@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 pub(super) const SPACE: &str = SpaceKind::NAME;
 pub(super) const REDIS_DATABASE: &str = "redis-db";
-pub(super) const BUCKET: &str = "bucket";
+pub(crate) const BUCKET: &str = "bucket";
 pub(super) const TOPIC: &str = "topic";
 
 /// Each kind once, though several services may declare it.

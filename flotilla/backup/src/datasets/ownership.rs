@@ -6,14 +6,15 @@
 use super::kinds::{BUCKET, REDIS_DATABASE, SPACE, TOPIC};
 use crate::error::Error;
 use access::APPLICATIONS_SPACE;
-use applications::{Application, DIRECTORY_KEY};
+use applications::{Application, ApplicationState, DIRECTORY_KEY};
+use common::terminal_escape::escape_line;
 use service_host::dataset::DataView;
 
 /// The applications of one view, with deleted ones whose Redis database is not yet another's.
-pub(super) struct ApplicationRecords(Vec<Application>);
+pub(crate) struct ApplicationRecords(Vec<Application>);
 
 impl ApplicationRecords {
-    pub(super) async fn read(view: &dyn DataView) -> Result<Self, Error> {
+    pub(crate) async fn read(view: &dyn DataView) -> Result<Self, Error> {
         let Some(record) = view.get(APPLICATIONS_SPACE, DIRECTORY_KEY.as_bytes()).await? else {
             return Ok(Self(Vec::new()));
         };
@@ -23,8 +24,26 @@ impl ApplicationRecords {
         serde_json::from_slice(&record.value).map(Self).map_err(malformed)
     }
 
-    pub(super) fn names(&self) -> Vec<String> {
+    pub(crate) fn names(&self) -> Vec<String> {
         self.0.iter().map(|record| record.name.clone()).collect()
+    }
+
+    pub(crate) fn is_live(&self, application: &str) -> bool {
+        self.0.iter().any(|record| record.name == application && record.state != ApplicationState::Deleted)
+    }
+
+    /// The command that creates the application `name` again as `new_name`. A copy does not get the domains.
+    pub(crate) fn creation_command(&self, name: &str, new_name: &str) -> String {
+        let record = self.0.iter().filter(|record| record.name == name && name == new_name);
+        let domains =
+            Vec::from_iter(record.flat_map(|it| &it.domains).map(|host| format!(" --domain {host}")));
+        escape_line(format!("flotilla app create {new_name} --adopt{}", domains.concat()))
+    }
+
+    /// The old and the new Redis database of each application that has another one in `later`.
+    pub(super) fn moved_databases(&self, later: &Self) -> Vec<(String, String)> {
+        let both = self.0.iter().filter_map(|it| self.database_of(&it.name).zip(later.database_of(&it.name)));
+        both.filter(|(old, new)| old != new).collect()
     }
 
     pub(super) fn database_of(&self, application: &str) -> Option<String> {

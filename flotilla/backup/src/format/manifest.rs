@@ -106,6 +106,9 @@ pub struct BackupManifest {
     /// `None` unless it is a restore point.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) point: Option<PointPosition>,
+    /// Whether it was taken `--without-files`; `None` if that was not recorded, as by earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) without_files: Option<bool>,
     /// `None` if no file had chunks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) files: Option<BackupFileContents>,
@@ -188,6 +191,11 @@ impl BackupManifest {
     /// Whether a restore reads the packs of its chain.
     pub(crate) fn needs_packs(&self) -> bool {
         self.files.is_some()
+    }
+
+    /// Whether a bucket or a topic that it lacks is known not to have existed.
+    pub(crate) fn covers_files(&self) -> bool {
+        self.without_files == Some(false) || self.spaces.iter().any(|space| names_blobs(&space.name))
     }
 
     /// Whether it has spaces that name blobs, and the cluster had lost none of their chunks.

@@ -32,6 +32,9 @@ const FENCE_PREFIX: &str = "fence/";
 /// The key of [`PreRestoreState`], as JSON.
 const BEFORE: &str = "before";
 
+/// Present unless the restore is a bulk load. Pub/sub reads it, and then goes on creating topics.
+const COMPARED: &str = "compared";
+
 /// Earlier releases count chunks under this key, and in another order.
 const EARLIER_CHUNK_COUNT: &str = "chunks";
 
@@ -234,6 +237,11 @@ impl RestoreOwnershipClaim {
             Err(client::Error::Indeterminate { .. }) => write().await,
             written => written,
         })
+    }
+
+    /// Tells the services that this restore leaves no topic half written.
+    pub(super) async fn mark_as_compared(&self) -> Result<(), Error> {
+        self.fenced_put(COMPARED, b"").await
     }
 
     /// `None` if the count was never saved.

@@ -11,6 +11,7 @@ mod applications;
 mod automations;
 mod checks;
 mod plain_spaces;
+mod undo_hint;
 mod writer;
 
 use super::checkpoint::{PreRestoreState, RestoreCounter, RestoreOwnershipClaim, read_checkpoint};
@@ -92,6 +93,7 @@ impl<'a> PartRestore<'a> {
             run,
         ));
         let run = lifter.take_over_restore().await?;
+        retry_while_full(self.options.timeout, || run.mark_as_compared()).await?;
         let comparison = match first {
             Some(comparison) => comparison,
             None => self.compare_and_confirm(Some(&run)).await?,
@@ -121,7 +123,7 @@ impl<'a> PartRestore<'a> {
         let observer = &*self.context.observer;
         let mut pairs =
             expand_selectors(&self.options.selectors, &self.backup, &self.cluster, observer).await?;
-        pairs.retain(|pair| !(self.options.without_files && checks::has_blobs(pair)));
+        pairs.retain(|pair| !(self.options.without_files && pair.has_blobs()));
         Ok(pairs)
     }
 
@@ -143,8 +145,13 @@ impl<'a> PartRestore<'a> {
         if self.options.is_whole() {
             self.context.observer.note(KEPT_NOTE);
         }
-        applications::warn_of_missing_tokens(&self.options.selectors, &self.client, &*self.context.observer)
-            .await
+        applications::warn_of_changed_applications(
+            &self.options.selectors,
+            &self.backup,
+            &self.cluster,
+            &*self.context.observer,
+        )
+        .await
     }
 
     /// The backup's id and the options. It differs from that of every bulk load.
@@ -170,10 +177,8 @@ impl<'a> PartRestore<'a> {
 
     async fn begin(&mut self) -> Result<Comparison, Error> {
         let comparison = self.compare_and_confirm(None).await?;
-        let (rules, review) =
-            automations::find_rules_to_pause(self.options, &comparison, &self.backup, &self.cluster).await?;
+        let rules = automations::find_rules_to_pause(self.options, &comparison, &self.backup).await?;
         let before = PreRestoreState {
-            review,
             paused: rules.names(),
             at: self.options.at.clone(),
             ..PreRestoreState::default()
@@ -192,7 +197,11 @@ impl<'a> PartRestore<'a> {
         let (comparison, observer) = (self.compare_and_check(resumed).await?, &*self.context.observer);
         let totals = comparison.totals();
         let origin = find_foreign_origin(&self.backup.chain()[0], &self.client, self.context).await?;
-        let origin = origin.filter(|_| totals.changed.items + totals.deleted.items > 0);
+        let loses_data = totals.changed.items + totals.deleted.items > 0;
+        if loses_data {
+            observer.note(&undo_hint::describe_undo(self.context, self.backup.manifest().taken_ms).await?);
+        }
+        let origin = origin.filter(|_| loses_data);
         if let Some(origin) = &origin {
             observer.warn(&format!(
                 "this is a backup of another cluster, {origin}: its data replaces this cluster's"
@@ -222,6 +231,9 @@ impl<'a> PartRestore<'a> {
             (self.compare_pairs(self.expand().await?, shift_ms).await?, &*self.context.observer);
         if resumed.is_none() && !self.options.into_existing && !self.options.replaces {
             checks::require_empty_destinations(&comparison)?;
+        }
+        if resumed.is_none() && self.options.into_existing && !self.options.paused {
+            automations::refuse_other_deleting_rules(&comparison, &self.backup, &self.cluster).await?;
         }
         for changes in &comparison.datasets {
             let restore = self.dataset_restore(changes);

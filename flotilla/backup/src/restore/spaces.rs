@@ -171,7 +171,17 @@ pub(super) async fn try_record_restore_start(
     before: &PreRestoreState,
 ) -> Result<bool, Error> {
     create_unrestricted_space(&AdminClient::new(context, DEFAULT_TIMEOUT), checkpoint::SPACE).await?;
-    checkpoint::try_create_checkpoint(client, id, before).await
+    checkpoint::try_create_checkpoint(client, id, before)
+        .await
+        .inspect_err(|_| warn_of_unfinished_restore(context))
+}
+
+pub(super) fn warn_of_unfinished_restore(context: &Context) {
+    context.observer.warn(&format!(
+        "no restore point or backup is taken while a restore is unfinished: if it cannot be resumed, run `flotilla space delete {} \
+         --yes`, and resume what `flotilla automation list` shows as paused",
+        checkpoint::SPACE
+    ));
 }
 
 /// Creates a space without rules.

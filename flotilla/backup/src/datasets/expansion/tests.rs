@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::datasets::kinds::SPACE;
-use crate::kinds::spaces_naming_blobs;
+use crate::kinds::{names_blobs, spaces_naming_blobs};
 use crate::observer::Silent;
 use applications::{Application, DIRECTORY_KEY};
 use bytes::Bytes;
@@ -86,7 +86,8 @@ async fn expand(
     );
     let set = SelectorSet { selectors: selectors.to_vec(), new_name: new_name.map(str::to_owned) };
     let name = |it: &Selection| format!("{}{}", it.dataset, escape_line(it.items.prefix()));
-    let expander = RestoreExpander { kinds, wanted, current, observer: &Silent };
+    let covers_files = wanted.space_names().iter().any(|space| names_blobs(space));
+    let expander = RestoreExpander { kinds, wanted, covers_files, current, observer: &Silent };
     match expander.expand_set(&set).await {
         Ok(pairs) => {
             Vec::from_iter(pairs.iter().map(|it| format!("{}>{}", name(&it.source), name(&it.destination))))
@@ -125,6 +126,8 @@ async fn a_reassigned_database_is_not_touched() {
     assert_eq!(expand(&[shop()], None, &taken, &wanted).await, "");
     let moved = view(&[("blog", 1), ("shop", 2)], "redis-db:1");
     assert_eq!(expand(&[shop()], None, &wanted, &moved).await, "1>2");
+    assert_eq!(expand(&[], None, &wanted, &moved).await, "1>2");
+    assert_eq!(expand(&[], None, &wanted, &view(&[("shop", 2)], "redis-db:2")).await, "1>2");
     assert!(expand(&[shop(), database("2")], None, &wanted, &moved).await.contains("both 1 and 2"));
 }
 
@@ -145,6 +148,7 @@ async fn overlaps_are_removed() {
     let selectors = [file("shop", "/a"), file("b", "/ab"), shop(), file("b", "/a"), file("b", "/ab")];
     assert_eq!(expand(&selectors, None, &both, &both).await, "b/a>b/a b/ab>b/ab shop>shop");
     assert_eq!(expand(&selectors[..1], Some("/z"), &both, &both).await, "shop/a>shop/z");
+    assert_eq!(expand(&selectors[..1], Some(""), &both, &both).await, "--as is empty");
     assert!(expand(&selectors, Some("z"), &both, &both).await.contains("exactly one"));
 }
 

@@ -160,7 +160,11 @@ impl<'a> PointRecorder<'a> {
         };
         let known = describe_snapshot(
             &copied,
-            BackupManifest { shard_revisions: copied.shard_revisions(), ..source.describe_cluster() },
+            BackupManifest {
+                shard_revisions: copied.shard_revisions(),
+                without_files: Some(self.options.without_files),
+                ..source.describe_cluster()
+            },
         )?;
         // No copy survives a rollback.
         if whole_shards(&copied).contains(&true) {

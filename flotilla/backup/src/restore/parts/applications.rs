@@ -1,26 +1,36 @@
 //! An application's token is not among its data: the backup may hold one that was revoked for a reason.
 
+use crate::datasets::ownership::ApplicationRecords;
 use crate::datasets::selector::{Selector, SelectorSet};
 use crate::error::Error;
 use crate::observer::Observer;
-use ::applications::list_applications;
-use client::Client;
+use service_host::dataset::DataView;
 
-/// Says how each selected application that the cluster lacks gets a token.
-pub(super) async fn warn_of_missing_tokens(
+/// Says what to do about each selected application that was deleted or created since the backup.
+pub(super) async fn warn_of_changed_applications(
     set: &SelectorSet,
-    client: &Client,
+    backup: &dyn DataView,
+    cluster: &dyn DataView,
     observer: &dyn Observer,
 ) -> Result<(), Error> {
-    for selector in &set.selectors {
-        let Selector::Application(name) = selector else { continue };
-        let name = set.new_name.as_ref().unwrap_or(name);
-        if list_applications(client).await?.iter().all(|application| application.name != *name) {
+    let (before, after) = (ApplicationRecords::read(backup).await?, ApplicationRecords::read(cluster).await?);
+    let is_whole = set.selectors.is_empty();
+    for name in before.names() {
+        let new_name = set.new_name.as_ref().unwrap_or(&name);
+        let is_selected = (is_whole && before.is_live(&name))
+            || set.selectors.contains(&Selector::Application(name.clone()));
+        if is_selected && !after.is_live(new_name) {
             observer.warn(&format!(
-                "the cluster has no application {name}, and a restore brings back only its data: `flotilla app create {name} \
-                 --adopt` gives it a new token"
+                "the cluster has no application {new_name}, and a restore brings back only its data: `{}` gives it a new token",
+                before.creation_command(&name, new_name)
             ));
         }
+    }
+    for name in after.names().iter().filter(|name| is_whole && after.is_live(name) && !before.is_live(name)) {
+        observer.warn(&format!(
+            "the application {name} is newer than the backup, so it loses its data but keeps its token: to spare it, select the \
+             others with --app"
+        ));
     }
     Ok(())
 }

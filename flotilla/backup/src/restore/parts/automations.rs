@@ -1,59 +1,85 @@
 //! Which automations a restore of parts pauses.
 //!
-//! A pause holds for the whole cluster, so a selected bucket or topic pauses none: its kind writes in a safe order. The exceptions are
-//! `--paused`, and an old rule that could delete newer data which stays beside the backup's.
+//! A pause holds for the whole cluster, so a selected bucket or topic pauses none without `--paused`: its kind writes in a safe order.
+//! An old rule that could delete newer data would need a lasting pause, and is refused without that flag.
 
 use crate::automation::rules::{RestoredRules, all_automations};
 use crate::datasets::compare::{Comparison, DatasetChanges};
+use crate::datasets::expansion::DatasetPair;
+use crate::datasets::kinds::BUCKET;
 use crate::datasets::space_kind::SpaceKind;
 use crate::error::Error;
 use crate::restore::options::RestoreOptions;
 use futures_util::TryStreamExt;
-use service_host::dataset::{DataView, ItemFilter, ViewRecord};
-use std::collections::BTreeSet;
+use service_host::Automation;
+use service_host::dataset::{ChangeList, DataView, ItemClass, ItemFilter, Selection, ViewRecord};
 
-/// The returning rules whose automations pause, and those automations that then wait for a review.
+/// The returning rules whose automations pause.
 pub(super) async fn find_rules_to_pause(
     options: &RestoreOptions,
     comparison: &Comparison,
     backup: &dyn DataView,
-    cluster: &dyn DataView,
-) -> Result<(RestoredRules, BTreeSet<String>), Error> {
-    let (mut rules, mut review) = (RestoredRules::new(), BTreeSet::new());
-    let changed = Vec::from_iter(comparison.datasets.iter().filter(|dataset| dataset.counts.changes() > 0));
-    for automation in all_automations() {
-        let space = automation.space;
-        let mut records = backup.scan(space, automation.prefix.as_bytes());
-        while let Some(ViewRecord { key, value, .. }) = records.try_next().await? {
-            let Some(rule) = automation.describe_rule(space, &key, &value) else { continue };
-            let Some(dataset) = changed.iter().find(|dataset| brings_rule(dataset, space, &key)) else {
-                continue;
-            };
-            let mut needs_review =
-                automation.deletes_in.is_some() && !options.replaces && dataset.current_contents > 0;
-            if needs_review && dataset.pair.source == dataset.pair.destination {
-                let current = cluster.get(space, &key).await?;
-                needs_review =
-                    current.and_then(|it| automation.describe_rule(space, &key, &it.value)).as_ref()
-                        != Some(&rule);
-            }
-            if needs_review
-                || options.paused
-                || options.is_whole()
-                || dataset.pair.kind.name() == SpaceKind::NAME
+) -> Result<RestoredRules, Error> {
+    let (mut rules, automations) = (RestoredRules::new(), all_automations());
+    for DatasetChanges { pair, .. } in comparison.datasets.iter().filter(|it| it.counts.changes() > 0) {
+        for automation in &automations {
+            if pair.kind.name() == SpaceKind::NAME && pair.destination.dataset == automation.space {
+                let mut records = backup.scan(&pair.source.dataset, automation.prefix.as_bytes());
+                while let Some(ViewRecord { key, value, .. }) = records.try_next().await? {
+                    rules.collect(automation.space, &key, &value);
+                }
+            } else if (options.paused || options.is_whole())
+                && let Some(rule) = read_own_rule(automation, pair, backup, &pair.source).await?
             {
-                rules.add(&automation, &rule);
+                rules.add(automation, &rule);
             }
-            review.extend(needs_review.then(|| automation.name.to_owned()));
         }
     }
-    Ok((rules, review))
+    Ok(rules)
 }
 
-fn brings_rule(DatasetChanges { pair, .. }: &DatasetChanges, space: &str, key: &[u8]) -> bool {
-    let has_rules = match pair.kind.name() {
-        SpaceKind::NAME => pair.destination.dataset == space,
-        _ => pair.source.items == ItemFilter::All,
-    };
-    has_rules && pair.kind.needs_key(Some(&pair.source), space, key)
+/// Refuses to give a bucket or a topic that keeps its newer data another rule that deletes.
+pub(super) async fn refuse_other_deleting_rules(
+    comparison: &Comparison,
+    backup: &dyn DataView,
+    cluster: &dyn DataView,
+) -> Result<(), Error> {
+    for automation in all_automations().iter().filter(|it| it.deletes_in.is_some()) {
+        for changes in comparison.datasets.iter().filter(|it| it.current_contents > 0) {
+            let pair = &changes.pair;
+            let Some(rule) = read_own_rule(automation, pair, backup, &pair.source).await? else { continue };
+            let current = read_own_rule(automation, pair, cluster, &pair.destination).await?;
+            // The description of a bucket's rules says only that it has some.
+            if current.as_ref() != Some(&rule)
+                || (pair.kind.name() == BUCKET && changes_metadata(changes).await?)
+            {
+                return Err(Error::Failed(format!(
+                    "the backup has other settings for the {pair}, with a rule that could delete its newer data: restore it under \
+                     a new name with --as, or add --paused, which stops {} in the whole cluster until you resume it",
+                    automation.name
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Describes the rule of one `side` of a whole bucket or topic. Both sides get the destination's name, so that they compare.
+async fn read_own_rule(
+    automation: &Automation,
+    pair: &DatasetPair,
+    view: &dyn DataView,
+    side: &Selection,
+) -> Result<Option<String>, Error> {
+    if side.items != ItemFilter::All || !pair.kind.owns_space(automation.space) {
+        return Ok(None);
+    }
+    let key = |selection: &Selection| format!("{}{}", automation.prefix, selection.dataset).into_bytes();
+    let record = view.get(automation.space, &key(side)).await?;
+    Ok(record.and_then(|it| automation.describe_rule(automation.space, &key(&pair.destination), &it.value)))
+}
+
+async fn changes_metadata(changes: &DatasetChanges) -> Result<bool, Error> {
+    let first = changes.read_changes().try_next().await?.and_then(|change| change.wanted);
+    Ok(first.is_some_and(|item| item.class == ItemClass::Metadata))
 }

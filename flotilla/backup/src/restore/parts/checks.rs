@@ -5,7 +5,6 @@ use crate::datasets::compare::Comparison;
 use crate::datasets::expansion::{DatasetPair, find_datasets};
 use crate::datasets::selector::Selector;
 use crate::error::Error;
-use crate::kinds::{names_blobs, spaces_naming_blobs};
 use crate::observer::{Observer, Stage};
 use crate::restore::options::{RestoreOptions, TREE_KIND};
 use common::terminal_escape::escape_line;
@@ -17,11 +16,6 @@ pub(super) fn require_level(level: FormatLevel) -> Result<(), Error> {
     let why = "this restore needs nodes of this release, and `flotilla upgrade finish`; until then, only whole spaces and trees \
                can be restored, without --replace";
     if level < FormatLevel::KEY_LIFETIMES { Err(Error::Failed(why.to_owned())) } else { Ok(()) }
-}
-
-/// Whether `--without-files` leaves it out.
-pub(super) fn has_blobs(pair: &DatasetPair) -> bool {
-    spaces_naming_blobs().any(|space| pair.kind.owns_space(space))
 }
 
 /// `--replace` deletes what did not exist at the backup's time, and must not take a gap in the backup for that.
@@ -42,9 +36,8 @@ pub(super) async fn require_complete_backup(
             "{missing}; --replace would delete that data: use another backup, or --into-existing"
         )));
     }
-    let has_files = manifest.spaces.iter().any(|space| names_blobs(&space.name));
-    match selected.iter().find(|pair| has_blobs(pair)) {
-        Some(pair) if !has_files && !options.without_files => Err(Error::Failed(format!(
+    match selected.iter().find(|pair| pair.has_blobs()) {
+        Some(pair) if !manifest.covers_files() && !options.without_files => Err(Error::Failed(format!(
             "the backup includes no files or topics, so --replace cannot put back the {pair}: --without-files restores the rest"
         ))),
         _ => Ok(()),
@@ -69,7 +62,7 @@ pub(super) async fn verify_chunks(
     backup: &BackupView,
     observer: &dyn Observer,
 ) -> Result<(), Error> {
-    let datasets = comparison.datasets.iter().filter(|dataset| has_blobs(&dataset.pair));
+    let datasets = comparison.datasets.iter().filter(|dataset| dataset.pair.has_blobs());
     let total =
         datasets.clone().map(|dataset| dataset.counts.created.bytes + dataset.counts.changed.bytes).sum();
     let progress = observer.begin_stage(Stage::VerifyBytes(Some(total)));
