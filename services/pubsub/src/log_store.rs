@@ -201,7 +201,7 @@ impl LogStore {
         if let Some(topic) = self.find_topic(name).await? {
             return Ok(topic);
         }
-        self.check_not_restoring(name).await?;
+        self.check_no_bulk_load(name).await?;
         match self.log.create_owned_topic(name, own_config().map_err(log_problem)?, OWNER).await {
             // Somebody was faster, or a migration has reserved the name. Only the migration knows when its copy is complete.
             Err(Error::TopicExists(_)) => self.find_topic(name).await?.ok_or_else(|| {

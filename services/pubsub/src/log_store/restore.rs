@@ -17,6 +17,15 @@ impl LogStore {
         }
     }
 
+    /// As [`check_not_restoring`](Self::check_not_restoring), but a restore that compares passes: it brings each topic in one step.
+    pub(crate) async fn check_no_bulk_load(&self, topic: &str) -> Result<(), Problem> {
+        match self.host.client().space(RESTORE_SPACE).get("compared").await {
+            Ok(Some(_)) | Err(client::Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(()),
+            Ok(None) => self.check_not_restoring(topic).await,
+            Err(error) => Err(error.into()),
+        }
+    }
+
     /// Fails during a restore, which may still bring the topic or a part of it.
     pub(crate) async fn check_not_restoring(&self, topic: &str) -> Result<(), Problem> {
         if self.is_restoring().await? {
