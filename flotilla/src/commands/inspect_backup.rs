@@ -107,7 +107,9 @@ pub(crate) async fn run(InspectBackupArgs { command }: InspectBackupArgs) -> Res
             Diff { .. } => {
                 let later = open_view(other, to, &selectors).await?;
                 print_changes(
-                    &compare_backups(&view, &later, &selectors).await.map_err(into_failure)?,
+                    &compare_backups(&view, &later, &selectors, &TerminalObserver::default())
+                        .await
+                        .map_err(into_failure)?,
                     output,
                 )
                 .await

@@ -7,5 +7,6 @@ mod keys;
 mod redis;
 mod released_backups;
 mod schedule;
+mod side_effects;
 mod topics;
 mod trees;

@@ -9,7 +9,7 @@ use tests::Cluster;
 use tokio::sync::Barrier;
 
 /// Runs commands that must succeed, which are separated by semicolons.
-async fn run_all(cluster: &Cluster, lines: &str) {
+pub(super) async fn run_all(cluster: &Cluster, lines: &str) {
     for line in lines.split("; ") {
         cluster.flotilla(0, line).await;
     }
@@ -73,6 +73,8 @@ async fn the_whole_cluster_goes_back() {
     )
     .await;
 
+    assert!(cli.text(&format!("restore {backup} --replace --dry-run")).await.contains("space shut\tk"));
+    assert!(client.space("shut").get("k").await.is_err());
     cli.run(&format!("restore {backup} --replace --yes")).await.expect(0, &["stay as they are: tokens"]);
     let spaces = cli.json("space list").await.to_string();
     assert!(

@@ -1,0 +1,77 @@
+//! What a restore means for other applications, for later data, and for the next restore.
+
+use super::keys::run_all;
+use crate::operations::restore::waiting;
+use crate::support::{Cli, ClusterExt, RunExt, in_time, one_node, put_file};
+use serde_json::json;
+use std::sync::Arc;
+use tests::Cluster;
+use tokio::sync::Barrier;
+
+/// A point from before the first bucket deletes it, unlike a backup without files. The restore names the point that undoes it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wrong_replace_can_be_undone() {
+    let cluster = Cluster::start(one_node()).await;
+    let (api, cli, [early, late, bare]) =
+        (cluster.api(1), cluster.cli(), ["early", "late", "bare"].map(|name| cluster.path(name)));
+    run_all(&cluster, &format!("kv put k v; restore-point record {early} --count 1")).await;
+    put_file(&api, "later", b"new").await;
+    run_all(&cluster, &format!("topic create orders; backup {bare} --without-files")).await;
+    cli.run(&format!("restore {bare} --replace --yes")).await.expect(1, &["includes no files"]);
+    let restore = format!("restore {early} --at latest --replace");
+    cli.run(&restore).await.expect(2, &["No later restore point"]);
+
+    cli.expect(0, &format!("restore-point record {late} --count 1")).await;
+    cli.run(&format!("inspect-backup diff {bare} {late} --to latest")).await.expect(0, &["are not compared"]);
+    cli.run(&format!("{restore} --yes")).await.expect(0, &["To undo this restore", "late/point-"]);
+    api.get("/v1/files/photos/later").await.expect(404);
+    assert!(!cli.text("topic list").await.contains("orders"));
+    cli.expect(0, &format!("restore {late} --at latest --replace --yes")).await;
+    api.get("/v1/files/photos/later").await.expect(200);
+}
+
+/// Only the selected topic's retention matters. If that differs, the restore is refused rather than pausing everybody's.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_part_leaves_no_automation_paused() {
+    let cluster = Cluster::start(one_node()).await;
+    let (cli, backup) = (cluster.cli(), cluster.path("backup"));
+    run_all(&cluster, "topic create same; topic produce same old; topic create other retention.ms=3600000")
+        .await;
+    run_all(&cluster, &format!("backup {backup}; topic produce same new")).await;
+    run_all(&cluster, "topic config other retention.ms=7200000; topic produce other new").await;
+    let restore = format!("restore {backup} --into-existing --topic");
+    cli.expect(0, &format!("{restore} same")).await;
+    cli.run(&format!("{restore} other")).await.expect(1, &["--paused", "topic-retention"]);
+    assert_eq!(cli.json("automation list").await["pauses"], json!([]));
+    cli.run(&format!("{restore} other --paused")).await.expect(0, &["Automations stay paused"]);
+}
+
+/// A deleted application's data returns, and the restore names the command for the rest.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deleted_application_returns() {
+    let cluster = Cluster::start(one_node()).await;
+    let (cli, backup, adoption) = (cluster.cli(), cluster.path("backup"), "app create shop --adopt");
+    run_all(&cluster, &format!("app create shop; kv put k old --space app.shop; backup {backup}")).await;
+    run_all(&cluster, "app delete shop --yes; space delete app.shop --yes; app create blog").await;
+    cli.run(&format!("restore {backup} --replace --dry-run")).await.expect(0, &[adoption, "blog is newer"]);
+    cli.run(&format!("restore {backup} --app shop")).await.expect(0, &[adoption]);
+    cli.expect(0, adoption).await;
+    assert_eq!(cli.text("kv get k --space app.shop").await.trim(), "old");
+}
+
+/// Others create persistent topics during the restore of a key. If that fails, it says how restore points continue.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unfinished_part_does_not_stop_publishers() {
+    let cluster = Cluster::start(one_node()).await;
+    let (cli, backup, barrier) = (cluster.cli(), cluster.path("backup"), Arc::new(Barrier::new(2)));
+    run_all(&cluster, &format!("kv put k old; backup {backup}; kv delete k")).await;
+    let node = waiting(&cluster.seeds()[0], "POST /v1/services/pauses", &barrier).await;
+    let (delayed, restore) = (Cli::new(&node), format!("restore {backup} --key k"));
+    let (failed, ()) = tokio::join!(delayed.run(&restore), async {
+        in_time(barrier.wait()).await;
+        run_all(&cluster, "pubsub create bills; pub bills first; space delete flotilla-restore --yes").await;
+        barrier.wait().await;
+    });
+    failed.expect(1, &["no restore point or backup is taken", "space delete flotilla-restore"]);
+    cli.expect(0, &format!("restore-point record {} --count 1", cluster.path("points"))).await;
+}
