@@ -2,7 +2,7 @@
 
 use super::keys::run_all;
 use crate::operations::restore::waiting;
-use crate::support::{Cli, ClusterExt, RunExt, in_time, one_node, put_file};
+use crate::support::{Cli, ClusterExt, RunExt, SecuredCluster, in_time, one_node, put_file};
 use serde_json::json;
 use std::sync::Arc;
 use tests::Cluster;
@@ -49,10 +49,14 @@ async fn a_part_leaves_no_automation_paused() {
 /// A deleted application's data returns, and the restore names the command for the rest.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_application_returns() {
-    let cluster = Cluster::start(one_node()).await;
-    let (cli, backup, adoption) = (cluster.cli(), cluster.path("backup"), "app create shop --adopt");
-    run_all(&cluster, &format!("app create shop; kv put k old --space app.shop; backup {backup}")).await;
-    run_all(&cluster, "app delete shop --yes; space delete app.shop --yes; app create blog").await;
+    let node = SecuredCluster::start(one_node()).await;
+    let (cli, backup, adoption) = (node.cli(), node.cluster.path("backup"), "app create shop --adopt");
+    let damage = "app delete shop --yes; space delete app.shop --yes; app create blog";
+    for line in
+        format!("app create shop; kv put k old --space app.shop; backup {backup}; {damage}").split("; ")
+    {
+        cli.expect(0, line).await;
+    }
     cli.run(&format!("restore {backup} --replace --dry-run")).await.expect(0, &[adoption, "blog is newer"]);
     cli.run(&format!("restore {backup} --app shop")).await.expect(0, &[adoption]);
     cli.expect(0, adoption).await;
