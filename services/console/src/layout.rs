@@ -14,13 +14,18 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, REFERRER_POLICY
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{Html, IntoResponse, Response};
 use futures_util::future::BoxFuture;
-use futures_util::{StreamExt, stream};
+use futures_util::{Stream, StreamExt, stream};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 use proto::{NodeId, split_address};
 use serde_json::json;
 use service_host::html::ActionForm;
 use service_host::with_relative_urls;
 use std::convert::Infallible;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Proxies commonly cut a response that is silent for 30 or 60 s.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A page without its content.
 #[derive(Clone, Debug, Default)]
@@ -74,6 +79,18 @@ impl ConsoleContext {
     }
 }
 
+/// Yields white space now and then, and at last the text of `rest`.
+pub(crate) fn pad_until_ready(rest: BoxFuture<'static, String>) -> impl Stream<Item = String> + Send {
+    stream::unfold(Some(rest), |rest| async move {
+        let mut rest = rest?;
+        let outcome = timeout(KEEP_ALIVE_INTERVAL, &mut rest).await;
+        Some(match outcome {
+            Ok(text) => (text, None),
+            Err(_) => ("\n".to_owned(), Some(rest)),
+        })
+    })
+}
+
 impl PageLayout {
     /// Renders the page: its static content, followed by its live content.
     pub(crate) fn render_response(&self, status: StatusCode, still: &Markup, live: &Markup) -> Response {
@@ -89,7 +106,7 @@ impl PageLayout {
         let tail = head.split_off(head.rfind(&notice.0).expect("the page has the notice") + notice.0.len());
         let path = self.path.clone();
         let rest = async move { format!("{}{tail}", with_relative_urls(&path, &rest.await.0)) };
-        let pieces = stream::iter([head]).chain(stream::once(rest)).map(Ok::<_, Infallible>);
+        let pieces = stream::iter([head]).chain(pad_until_ready(Box::pin(rest))).map(Ok::<_, Infallible>);
         let mut response = self.build_response(StatusCode::OK, Body::from_stream(pieces));
         response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
         response

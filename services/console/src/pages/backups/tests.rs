@@ -1,6 +1,7 @@
 //! The Backups page with a fake destination.
 
 use super::*;
+use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use service_host::backup_reader::{
     PreviewedItem, RestorePointSummary, RestorePreview, RestorePreviewRequest,
@@ -110,5 +111,18 @@ fn a_disabled_node_explains_itself() {
     assert!(
         require_reader(Some(Arc::new(FakeReader::Disabled)))
             .is_err_and(|page| page.0.contains("backup.enabled"))
+    );
+}
+
+/// A long preview is never silent for long, so a proxy keeps it open.
+#[tokio::test(start_paused = true)]
+async fn a_long_preview_keeps_its_connection() {
+    let slow = async {
+        tokio::time::sleep(Duration::from_secs(25)).await;
+        "done".to_owned()
+    };
+    assert_eq!(
+        crate::layout::pad_until_ready(Box::pin(slow)).collect::<Vec<_>>().await,
+        ["\n", "\n", "done"]
     );
 }
