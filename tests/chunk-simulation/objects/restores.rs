@@ -34,6 +34,7 @@ struct TestRestore<'a> {
     source: Selection,
     destination: Selection,
     replaces: bool,
+    damaged_blobs: Vec<Blob>,
     /// Another run takes over after this many transactions.
     transactions_max: usize,
 }
@@ -56,12 +57,15 @@ impl<'a> TestRestore<'a> {
             source,
             destination,
             replaces: true,
+            damaged_blobs: Vec::new(),
             transactions_max: usize::MAX,
         }
     }
 
     async fn compare(&self) -> (ClientView, MemoryChanges) {
-        let (view, kind) = (ClientView::new(&self.cluster.client(1), &[SPACE]).await, BucketKind::default());
+        let (mut view, kind) =
+            (ClientView::new(&self.cluster.client(1), &[SPACE]).await, BucketKind::default());
+        view.damaged_blobs.clone_from(&self.damaged_blobs);
         let changes = MemoryChanges::compare(
             &kind,
             (&*self.backup, &self.source),
@@ -205,6 +209,61 @@ fn random_changes_are_undone() {
     });
 }
 
+/// Files with lost chunks get new blobs, unless the backup lacks the chunks too.
+#[test]
+fn damaged_files_are_repaired() {
+    simulate(seeds(20, 4), async |cluster| {
+        change_randomly(cluster).await;
+        put_blob(cluster, "a").await;
+        let (old, mut restore) = (read_versions(cluster).await, TestRestore::take_backup(cluster).await);
+        let items = list_sorted(&BucketKind::default(), &*restore.backup, &restore.source).await;
+        restore.damaged_blobs = items.into_iter().flat_map(|item| item.blobs).collect();
+        restore.replaces = cluster.below(2) == 0;
+        let without_chunks = Rc::new(MemoryView::snapshot(&cluster.client(1), &[SPACE]).await);
+        let intact = std::mem::replace(&mut restore.backup, without_chunks);
+        assert_eq!(restore.compare().await.1.0, []);
+        restore.backup = intact;
+        assert_ne!(restore.compare().await.1.0, []);
+        restore.run_and_compare().await;
+        assert!(read_versions(cluster).await == old);
+    });
+}
+
+/// A version that a rule has hidden stays when it returns, and repetitions add none. A date that has passed is refused.
+#[test]
+fn an_expired_version_returns_once() {
+    simulate(seeds(1, 1), async |cluster| {
+        let objects = cluster.objects(1);
+        let expire = async |expiration: Expiration| {
+            let (mut rule, expired, turn) =
+                (LifecycleRule::default(), AtomicU64::new(0), Duration::from_secs(60));
+            (rule.is_enabled, rule.expiration) = (true, Some(expiration));
+            objects.set_lifecycle("bucket", vec![rule], NonZeroU64::new(100_000).unwrap()).await.unwrap();
+            objects.apply_lifecycle("bucket", ExpiryProgress::default(), turn, &expired).await.unwrap();
+            expired.into_inner()
+        };
+        objects.set_versioning("bucket", Enabled).await.unwrap();
+        put_blob(cluster, "a").await;
+        let mut restore = TestRestore::take_backup(cluster).await;
+        restore.source.items = ItemFilter::Exact(b"a".to_vec());
+        restore.destination = restore.source.clone();
+        for (replaces, versions) in [(true, 1), (false, 3)] {
+            wait(120).await;
+            assert_eq!(expire(Expiration::Days(1)).await, 1);
+            restore.replaces = replaces;
+            for _ in 0..3 {
+                restore.run().await.unwrap();
+                assert_eq!(
+                    (expire(Expiration::Days(1)).await, list_versions(cluster).await.len()),
+                    (0, versions)
+                );
+            }
+        }
+        assert_eq!(expire(Expiration::Date(0)).await, 1);
+        assert!(restore.run().await.unwrap_err().message.contains("date has passed"));
+    });
+}
+
 /// Clients that write and remove versions during a restore leave every version readable.
 #[test]
 fn clients_write_during_a_restore() {
@@ -308,7 +367,7 @@ fn a_restore_outlasts_the_deletion_of_its_bucket() {
     });
 }
 
-/// An expired file returns with a warning if it comes alone, and with its time left if it comes with its bucket.
+/// An expired file returns with a new time if it comes alone, and with its time left if it comes with its bucket.
 #[test]
 fn a_restored_bucket_has_not_aged() {
     simulate(seeds(1, 1), async |cluster| {
@@ -327,7 +386,9 @@ fn a_restored_bucket_has_not_aged() {
         file.destination = file.source.clone();
         wait(120).await;
         assert_eq!(expire().await, 1);
-        assert!(file.run_and_compare().await.contains("will delete 1 of"));
+        assert!(file.run_and_compare().await.contains("1 of the restored files have expired"));
+        assert_eq!(expire().await, 0);
+        wait(120).await;
         assert_eq!(expire().await, 1);
         whole.run_and_compare().await;
         assert_eq!(expire().await, 0);

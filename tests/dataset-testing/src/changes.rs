@@ -40,7 +40,13 @@ impl MemoryChanges {
             (Some(wanted), Some(current)) => !wanted.is_restored_in(current, 0),
             (wanted, _) => replaces || wanted.is_some(),
         };
-        Self(all.filter(differs).filter(|change| !kind.is_left_alone(change)).collect())
+        let mut changes = Vec::new();
+        for change in all.filter(|change| !kind.is_left_alone(change)) {
+            if differs(&change) || change.is_repair(backup, cluster).await.expect("the views are readable") {
+                changes.push(change);
+            }
+        }
+        Self(changes)
     }
 }
 

@@ -76,6 +76,10 @@ impl DataView for MemoryView {
         Box::pin(stream::iter(records.map(|(_, record)| Ok(record.clone()))))
     }
 
+    fn has_lost_chunks<'a>(&'a self, blobs: &'a [Blob]) -> DataFuture<'a, bool> {
+        Box::pin(ready(Ok(blobs.iter().any(|blob| !self.blobs.contains_key(&blob.id)))))
+    }
+
     fn read_chunk(&self, blob: Blob, number: u32) -> DataFuture<'_, Bytes> {
         let range = blob.chunk_range(number);
         let chunk = self.blobs.get(&blob.id).map(|all| all.slice(range.start as usize..range.end as usize));
@@ -87,6 +91,8 @@ impl DataView for MemoryView {
 pub struct ClientView {
     /// When it was opened.
     pub time: ViewTime,
+    /// The blobs that it reports as having lost chunks.
+    pub damaged_blobs: Vec<Blob>,
     client: Client,
     spaces: Vec<String>,
 }
@@ -97,7 +103,7 @@ impl ClientView {
         let now = client.fetch_uncached_time().await;
         let time = now.map(|now| ViewTime { unix_ms: now.agreed_unix_ms(), cluster_ms: now.latest_ms() });
         let spaces = spaces.iter().map(ToString::to_string).collect();
-        Self { time: time.unwrap_or_default(), client: client.clone(), spaces }
+        Self { time: time.unwrap_or_default(), damaged_blobs: Vec::new(), client: client.clone(), spaces }
     }
 }
 
@@ -127,6 +133,10 @@ impl DataView for ClientView {
             ))
         };
         Box::pin(records.try_flatten_stream())
+    }
+
+    fn has_lost_chunks<'a>(&'a self, blobs: &'a [Blob]) -> DataFuture<'a, bool> {
+        Box::pin(ready(Ok(blobs.iter().any(|blob| self.damaged_blobs.contains(blob)))))
     }
 
     fn read_chunk(&self, blob: Blob, _: u32) -> DataFuture<'_, Bytes> {

@@ -141,6 +141,12 @@ impl DataView for BackupView {
         Box::pin(records.map_err(Error::into_data_error))
     }
 
+    fn has_lost_chunks<'a>(&'a self, blobs: &'a [Blob]) -> DataFuture<'a, bool> {
+        Box::pin(
+            async move { Ok(self.manifest().lost_chunks() > 0 && self.verify_blobs(blobs).await.is_err()) },
+        )
+    }
+
     fn read_chunk(&self, blob: Blob, number: u32) -> DataFuture<'_, Bytes> {
         Box::pin(self.chunks.read_chunk(blob, number).map_err(Error::into_data_error))
     }

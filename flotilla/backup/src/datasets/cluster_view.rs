@@ -14,16 +14,19 @@ use kvserver::service::SpaceJson;
 use operations::KeyLifetime;
 use proto::{Code, FormatLevel, IntoError};
 use raftstore::{SystemClock, WallClockSource};
-use service_host::chunks::Blob;
+use service_host::chunks::{Blob, BlobId, BlobRecordClient};
 use service_host::dataset::{DataFuture, DataStream, DataView, Expiry, ViewRecord, ViewTime};
 use service_host::{CLOCK_KEY, CLOCK_SPACE};
 use service_recipes::missing_space_as_empty;
+use std::collections::BTreeSet;
+use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
 /// See the module.
 pub(crate) struct ClusterView {
     client: Client,
     chunks: ChunkClient,
+    damaged_blobs: OnceCell<BTreeSet<BlobId>>,
     /// As of the opening. Reads also find spaces that were created since.
     pub(crate) spaces: Vec<SpaceJson>,
     pub(crate) level: FormatLevel,
@@ -41,6 +44,7 @@ impl ClusterView {
             level: fetch_level(context).await?,
             roles,
             time: peek_time(client).await?,
+            damaged_blobs: OnceCell::new(),
             opened_at: Instant::now(),
         })
     }
@@ -129,6 +133,15 @@ impl DataView for ClusterView {
             range.start = Bytes::copy_from_slice(start);
             let first = missing_space_as_empty(self.client.space(space).scan(range).collect(1).await);
             first.map(|records| records.first().map(|it| it.key.to_vec())).map_err(IntoError::into_error)
+        })
+    }
+
+    fn has_lost_chunks<'a>(&'a self, blobs: &'a [Blob]) -> DataFuture<'a, bool> {
+        Box::pin(async move {
+            let list =
+                || async { missing_space_as_empty(BlobRecordClient::new(&self.client).list_damaged().await) };
+            let damaged = self.damaged_blobs.get_or_try_init(list).await.map_err(IntoError::into_error)?;
+            Ok(blobs.iter().any(|blob| damaged.contains(&blob.id)))
         })
     }
 

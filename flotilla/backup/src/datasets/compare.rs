@@ -88,12 +88,14 @@ impl ChangeCounts {
     /// Counts an item, and returns it if it changes.
     fn count_item<'a>(
         &mut self,
-        wanted: Option<&'a Item>,
-        current: Option<&'a Item>,
+        change: &'a ItemChange,
+        is_repair: bool,
         options: CompareOptions,
     ) -> Option<&'a Item> {
-        let (count, item) = match (wanted, current) {
-            (Some(wanted), Some(current)) if wanted.is_restored_in(current, options.expiry_shift_ms) => {
+        let (count, item) = match (change.wanted.as_ref(), change.current.as_ref()) {
+            (Some(wanted), Some(current))
+                if !is_repair && wanted.is_restored_in(current, options.expiry_shift_ms) =>
+            {
                 self.unchanged.add_item(wanted);
                 return None;
             }
@@ -149,12 +151,13 @@ pub(crate) async fn compare_datasets(
     options: CompareOptions,
 ) -> Result<Comparison, Error> {
     let (mut file, mut datasets) = (RecordWriter::new()?, Vec::new());
+    let views = (wanted, current);
     for pair in pairs {
         let rename = |item| pair.kind.rename_metadata(item, &pair.source, &pair.destination);
         let wanted =
             SortedItems::sort(Box::pin(pair.kind.list_items(wanted, &pair.source).map_ok(rename))).await?;
         let current = SortedItems::sort(pair.kind.list_items(current, &pair.destination)).await?;
-        datasets.push(join_listings(pair, wanted, current, options, &mut file).await?);
+        datasets.push(join_listings(pair, views, wanted, current, options, &mut file).await?);
     }
     Ok(Comparison { datasets })
 }
@@ -162,6 +165,7 @@ pub(crate) async fn compare_datasets(
 /// A merge join. Renaming replaces a prefix that all names have, so it keeps their order.
 async fn join_listings(
     pair: DatasetPair,
+    (wanted_view, current_view): (&dyn DataView, &dyn DataView),
     mut wanted_items: SortedItems,
     mut current_items: SortedItems,
     options: CompareOptions,
@@ -190,9 +194,10 @@ async fn join_listings(
         current_contents += u64::from(current.as_ref().is_some_and(|item| item.class == ItemClass::Contents));
         let name = wanted.as_ref().map(new_name).or_else(|| current.as_ref().map(|item| item.name.clone()));
         let change = ItemChange { name: name.unwrap_or_default(), wanted, current };
+        let is_repair = options.is_restore && change.is_repair(wanted_view, current_view).await?;
         if options.is_restore && pair.kind.is_left_alone(&change) {
             change.current.iter().for_each(|item| counts.unchanged.add_item(item));
-        } else if counts.count_item(change.wanted.as_ref(), change.current.as_ref(), options).is_some() {
+        } else if counts.count_item(&change, is_repair, options).is_some() {
             let ItemChange { name, wanted, current } = change;
             file.append_record(
                 &name,

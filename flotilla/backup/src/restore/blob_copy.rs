@@ -93,7 +93,7 @@ impl<'a> BlobCopier<'a> {
         })
     }
 
-    /// Fenced transactions contend for one key, so all copies that are ready share one.
+    /// The fence makes a transaction span groups, so all copies that are ready share one.
     async fn commit(&self, target: &RestoreTarget, copy: Blob) -> Result<(), Error> {
         let waiting = Rc::new(copy);
         self.uncommitted.borrow_mut().push(Rc::downgrade(&waiting));

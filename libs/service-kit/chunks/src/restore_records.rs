@@ -2,8 +2,10 @@
 
 use crate::blob::{Blob, BlobId};
 use crate::config::Config;
+use crate::losses;
 use crate::records::Records;
 use client::{Client, Error, Transaction};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Begins, commits and releases blobs. A command does not know the nodes' settings, so the default periods apply.
@@ -31,6 +33,14 @@ impl BlobRecordClient {
     /// As a transaction.
     pub async fn renew(&self, blob: BlobId) -> Result<bool, Error> {
         self.0.renew(blob, Config::default().pending_ttl()).await
+    }
+
+    /// The blobs in which the nodes have found a chunk without an intact copy.
+    ///
+    /// # Errors
+    /// As a scan.
+    pub async fn list_damaged(&self) -> Result<BTreeSet<BlobId>, Error> {
+        Ok(losses::read(&self.0).await?.into_iter().map(|chunk| chunk.blob).collect())
     }
 
     /// As [`StagedBlob::commit_in`](crate::StagedBlob::commit_in).

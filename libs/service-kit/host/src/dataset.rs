@@ -99,6 +99,11 @@ pub trait DataView {
         Box::pin(async move { later.try_next().await })
     }
 
+    /// Whether any of these blobs is known to lack a chunk.
+    fn has_lost_chunks<'a>(&'a self, _blobs: &'a [Blob]) -> DataFuture<'a, bool> {
+        Box::pin(std::future::ready(Ok(false)))
+    }
+
     /// One verified chunk of a blob.
     fn read_chunk(&self, blob: Blob, number: u32) -> DataFuture<'_, Bytes>;
 }
@@ -238,6 +243,19 @@ pub struct ItemChange {
     pub wanted: Option<Item>,
     /// The item that the cluster had when it was compared; `None` creates it.
     pub current: Option<Item>,
+}
+
+impl ItemChange {
+    /// Whether the item has lost chunks in the cluster and none in the backup. It then differs even if the digests are equal.
+    ///
+    /// # Errors
+    /// If a view cannot be read.
+    pub async fn is_repair(&self, backup: &dyn DataView, cluster: &dyn DataView) -> Result<bool, Error> {
+        let (Some(wanted), Some(current)) = (&self.wanted, &self.current) else { return Ok(false) };
+        Ok(!current.blobs.is_empty()
+            && cluster.has_lost_chunks(&current.blobs).await?
+            && !backup.has_lost_chunks(&wanted.blobs).await?)
+    }
 }
 
 /// The restore of one selection.

@@ -41,10 +41,6 @@ impl BucketKind {
         Self { expiring_bucket: Some(bucket) }
     }
 
-    fn shifts_times(&self, selection: &Selection) -> bool {
-        self.expiring_bucket == Some(selection.dataset.as_str())
-    }
-
     async fn apply_changes(
         &self,
         restore: &DatasetRestore<'_>,
@@ -68,7 +64,8 @@ impl BucketKind {
             batcher: WriteBatcher::new(&bucket),
             client: &bucket.client,
             is_versioned: bucket.is_versioned().await?,
-            shifts_times: self.shifts_times(restore.destination),
+            shifts_times: self.expiring_bucket == Some(restore.destination.dataset.as_str()),
+            kept_rules: bucket.read_kept_rules().await?,
         };
         let changes = restore.changes.read_changes().try_filter(|change| ready(items::is_file(change)));
         changes
@@ -124,7 +121,7 @@ impl DatasetKind for BucketKind {
     fn list_items<'a>(&'a self, view: &'a dyn DataView, selection: &'a Selection) -> DataStream<'a, Item> {
         let settings =
             stream::once(settings::list_settings(view, selection)).try_filter_map(|item| ready(Ok(item)));
-        let files = items::list_files(view, selection, self.shifts_times(selection));
+        let files = items::list_files(view, selection);
         settings.chain(files).map_err(into_store_error).boxed_local()
     }
 

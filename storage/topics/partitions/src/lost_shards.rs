@@ -60,7 +60,8 @@ async fn try_repair(store: &LogStore, lost: &LostShards, notes: &mut Vec<String>
             }
         }
     }
-    for (topic, unchanged) in read_catalog(store).await?.into_values() {
+    let catalog = read_catalog(store).await?;
+    for (topic, unchanged) in catalog.values().cloned() {
         let present = heads.remove(&topic.id).into_iter().flatten().map(|it| it.index).collect_set();
         let missing = Vec::from_iter(topic.all_partitions().filter(|it| !present.contains(&it.index)));
         if missing.is_empty() || topic.is_reserved {
@@ -88,7 +89,13 @@ async fn try_repair(store: &LogStore, lost: &LostShards, notes: &mut Vec<String>
             ));
         } else {
             purge(store, partitions).await?;
-            notes.push(format!("the topic {name} was deleted after the backup, and does not come back"));
+            notes.push(match catalog.contains_key(name) {
+                true => format!(
+                    "the topic {name} was restored or created again after the backup, whose records of it are not loaded: \
+                     `flotilla restore BACKUP --topic {name}` with --as NAME or --replace brings them back"
+                ),
+                false => format!("the topic {name} was deleted after the backup, and does not come back"),
+            });
         }
     }
     Ok(is_done)

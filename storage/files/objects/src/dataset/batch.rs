@@ -1,4 +1,4 @@
-//! Group commit for restored files. Every fenced transaction locks the same key, so concurrent ones would only conflict.
+//! Group commit for restored files. The fence makes a transaction span groups, which is too slow for each small file.
 
 use super::bucket_restore::BucketRestore;
 use crate::{Error, ObjectPath, SPACE, keys};

@@ -2,15 +2,15 @@
 
 use super::items::has_any;
 use super::settings::{read_bucket, rename_in_policy};
-use crate::bucket::check_empty;
+use crate::bucket::{LIFECYCLE, check_empty};
 use crate::commit::{Backoff, Stored};
 use crate::record::{self, BucketRecord, UploadIndexRecord, UploadRecord, UploadState};
 use crate::restore::shift_lifecycle;
-use crate::{Bucket, Error, SPACE, keys};
+use crate::{Bucket, Error, Lifecycle, SPACE, keys};
 use client::{Client, Range, Transaction};
 use proto::Code;
 use service_host::RestoreTarget;
-use service_host::dataset::DatasetRestore;
+use service_host::dataset::{DatasetRestore, ItemFilter};
 use std::collections::BTreeMap;
 
 /// The destination bucket of a restore.
@@ -24,6 +24,8 @@ pub(super) struct BucketRestore<'a> {
     wanted: Option<BucketRecord>,
     /// Whether the backup has selected files, but has lost the record.
     has_orphans: bool,
+    /// Whether the settings are selected too.
+    is_whole: bool,
 }
 
 impl<'a> BucketRestore<'a> {
@@ -44,6 +46,7 @@ impl<'a> BucketRestore<'a> {
             key: keys::bucket(name),
             wanted,
             has_orphans,
+            is_whole: source.items == ItemFilter::All,
         })
     }
 
@@ -56,6 +59,21 @@ impl<'a> BucketRestore<'a> {
             .load()
             .await?
             .is_some_and(|bucket| Bucket::new(self.name, bucket.record).versioning().is_some()))
+    }
+
+    /// The bucket's lifecycle rules, unless they are restored with the files.
+    pub(super) async fn read_kept_rules(&self) -> Result<Option<Lifecycle>, Error> {
+        if self.is_whole
+            && self.wanted.as_ref().is_some_and(|bucket| bucket.attributes.contains_key(LIFECYCLE))
+        {
+            return Ok(None);
+        }
+        let Some(bucket) = self.load().await? else { return Ok(None) };
+        let mut rules = Bucket::new(self.name, bucket.record).lifecycle()?;
+        if let Some(rules) = &mut rules {
+            rules.clock.follow(self.client.time().await?);
+        }
+        Ok(rules)
     }
 
     /// Creates the bucket or cancels its deletion, if the backup has it. It must also follow each write of files.

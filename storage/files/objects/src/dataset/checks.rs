@@ -153,8 +153,8 @@ async fn check_kept_rules(restore: &DatasetRestore<'_>, bucket: &Bucket) -> Resu
     let due = count_due_files(restore, &lifecycle).await?;
     if due > 0 {
         warnings.push(format!(
-            "the lifecycle rules of the bucket {name} will delete {due} of the restored files at once: change the rules, or pass \
-             --as with a name that they do not cover"
+            "{due} of the restored files have expired by the lifecycle rules of the bucket {name}: they get a new time of \
+             modification, from which the rules count again"
         ));
     }
     if lifecycle.rules().iter().any(|rule| rule.is_enabled && rule.noncurrent_days.is_some())
@@ -167,6 +167,7 @@ async fn check_kept_rules(restore: &DatasetRestore<'_>, bucket: &Bucket) -> Resu
     Ok(warnings)
 }
 
+/// Refuses a file that even a new time of modification would not keep.
 async fn count_due_files(restore: &DatasetRestore<'_>, lifecycle: &Lifecycle) -> Result<u64, Error> {
     let (mut changes, mut due, now_ms) = (restore.changes.read_changes(), 0, restore.cluster.time().unix_ms);
     while let Some(change) = changes.try_next().await? {
@@ -175,8 +176,20 @@ async fn count_due_files(restore: &DatasetRestore<'_>, lifecycle: &Lifecycle) ->
             LatestRecords::read(restore.backup, &item_path(&restore.source.dataset, &wanted.name)?).await?;
         if let Some(object) = latest.current() {
             let key = String::from_utf8_lossy(&change.name);
-            let candidate = ExpiryCandidate::new(&key, Some(object), object.info.modified_ms);
-            due += u64::from(lifecycle.is_due(candidate, now_ms, |rule| rule.expiration));
+            let is_due = |since_ms| {
+                lifecycle.is_due(ExpiryCandidate::new(&key, Some(object), since_ms), now_ms, |rule| {
+                    rule.expiration
+                })
+            };
+            if is_due(now_ms) {
+                return Err(refusal(format!(
+                    "a lifecycle rule whose date has passed would delete {}/{} at once: change the rule, or pass --as with a \
+                     name that it does not cover",
+                    restore.destination.dataset,
+                    key.escape_debug()
+                )));
+            }
+            due += u64::from(is_due(object.info.modified_ms));
         }
     }
     Ok(due)

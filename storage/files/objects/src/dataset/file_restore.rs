@@ -12,8 +12,9 @@ use super::items::{LatestRecords, comparable_version, item_path};
 use crate::commit::{Backoff, Stored};
 use crate::data_kind::into_store_error;
 use crate::history::StoredVersion;
+use crate::lifecycle::ExpiryCandidate;
 use crate::record::{self, ObjectContent, ObjectRecord, VersionRecord};
-use crate::{Error, ObjectPath, SPACE, keys};
+use crate::{Error, Lifecycle, ObjectPath, SPACE, keys};
 use chunks::Blob;
 use client::{Client, Range};
 use futures_util::future::try_join_all;
@@ -37,6 +38,8 @@ pub(super) struct FileRestorer<'a> {
     pub(super) is_versioned: bool,
     /// Whether its files expire by their time of modification.
     pub(super) shifts_times: bool,
+    /// Its lifecycle rules, if they count the time since the backup.
+    pub(super) kept_rules: Option<Lifecycle>,
 }
 
 /// The restore of one file.
@@ -161,12 +164,31 @@ impl FileRestoreJob<'_> {
         if let Some(object) = &wanted.unversioned {
             restored.unversioned = Some(self.copy_object(object).await?);
         }
+        self.renew_if_expired(&mut edit, &mut restored)?;
         if edit.is_unchanged(wanted.sequence()?, restored.current()) {
             return Ok(true);
         }
         edit.head.latest = wanted.sequence()?;
         edit.set_current(restored.current());
         self.commit(edit).await
+    }
+
+    /// Gives the current object the time of the restore, if the bucket's rules would otherwise delete it at once.
+    fn renew_if_expired(&self, edit: &mut FileEdit<'_>, restored: &mut LatestRecords) -> Result<(), Error> {
+        let (Some(rules), Some(object)) = (&self.files.kept_rules, restored.current_mut()) else {
+            return Ok(());
+        };
+        let now_ms = self.files.writer.target().gap.unix_ms.end;
+        let candidate = ExpiryCandidate::new(self.destination.key(), Some(&*object), object.info.modified_ms);
+        if !rules.is_due(candidate, now_ms, |rule| rule.expiration) {
+            return Ok(());
+        }
+        object.info.modified_ms = now_ms;
+        if let (None, Some(version)) = (&restored.unversioned, &restored.version) {
+            let key = keys::version(&self.destination, restored.sequence()?);
+            edit.write.values.insert(key, Some(proto::encode(version)));
+        }
+        Ok(())
     }
 
     /// If the cluster has newer versions, the backup's current object becomes a new version above them.
@@ -189,7 +211,11 @@ impl FileRestoreJob<'_> {
         let Some(object) = wanted.current() else { return Ok(true) };
         let is_equal =
             |it: &ObjectRecord| it.info.version == object.info.version && it.attributes == object.attributes;
-        if !is_backup_newer && edit.current.as_ref().is_some_and(is_equal) {
+        if !is_backup_newer
+            && edit.current.as_ref().is_some_and(is_equal)
+            && let Some(latest) = edit.load_version(edit.head.latest).await?
+            && !self.is_damaged(&latest.record).await?
+        {
             return Ok(true);
         }
         let mut copy = self.copy_object(object).await?;
@@ -246,14 +272,20 @@ impl FileRestoreJob<'_> {
     ) -> Result<PreparedVersion, Error> {
         let (mut version, existing) = (wanted.clone(), edit.load_version(wanted.position()?.sequence).await?);
         edit.resolve_null_id(&mut version);
-        let comparable = |version: &VersionRecord| comparable_version(version, self.files.shifts_times);
-        if existing.as_ref().is_some_and(|existing| comparable(&existing.record) == comparable(&version)) {
+        if let Some(stored) = &existing
+            && comparable_version(&stored.record) == comparable_version(&version)
+            && !self.is_damaged(&stored.record).await?
+        {
             return Ok(PreparedVersion { copy: None, existing });
         }
         if let VersionRecord::Object(object) = &mut version {
             **object = self.copy_object(object).await?;
         }
         Ok(PreparedVersion { copy: Some(version), existing })
+    }
+
+    async fn is_damaged(&self, version: &VersionRecord) -> Result<bool, Error> {
+        Ok(self.files.restore.cluster.has_lost_chunks(&version.blobs()).await?)
     }
 
     async fn copy_object(&self, object: &ObjectRecord) -> Result<ObjectRecord, Error> {

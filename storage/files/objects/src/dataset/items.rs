@@ -41,6 +41,14 @@ impl LatestRecords {
         self.unversioned.as_ref().or_else(|| self.version.as_ref()?.object())
     }
 
+    pub(super) fn current_mut(&mut self) -> Option<&mut ObjectRecord> {
+        match (&mut self.unversioned, &mut self.version) {
+            (Some(object), _) => Some(object),
+            (None, Some(VersionRecord::Object(object))) => Some(object.as_mut()),
+            (None, _) => None,
+        }
+    }
+
     /// 0 without a history.
     pub(super) fn sequence(&self) -> Result<u64, Error> {
         self.version.as_ref().map_or(Ok(0), |version| Ok(version.position()?.sequence))
@@ -93,13 +101,12 @@ pub(super) async fn has_any(view: &dyn DataView, table: &str, selection: &Select
 pub(super) fn list_files<'a>(
     view: &'a dyn DataView,
     selection: &'a Selection,
-    shifts_times: bool,
 ) -> impl Stream<Item = Result<Item, Error>> + 'a {
     let open = |table: &str| FileCursor { records: scan_table(view, table, selection).fuse(), next: None };
     stream::try_unfold(
         (open(keys::OBJECTS), open(keys::VERSIONS)),
         move |(mut objects, mut versions)| async move {
-            let item = next_file(&mut objects, &mut versions, shifts_times).await?;
+            let item = next_file(&mut objects, &mut versions).await?;
             Ok::<_, Error>(item.map(|item| (item, (objects, versions))))
         },
     )
@@ -130,26 +137,24 @@ pub(super) async fn read_file<'a>(
     Ok(pieces.boxed_local())
 }
 
-/// An encoding of all that a restore preserves of an object: not the ids of its blobs, nor a time that it shifts.
-pub(super) fn comparable_object(object: &ObjectRecord, shifts_times: bool) -> Vec<u8> {
+/// An encoding of all that a restore preserves of an object: not the ids of its blobs, nor its time. `info.version`
+/// identifies the write.
+fn comparable_object(object: &ObjectRecord) -> Vec<u8> {
     let mut info = object.info.clone();
-    if shifts_times {
-        info.modified_ms = 0;
-    }
+    info.modified_ms = 0;
     let parts =
         Vec::from_iter(object.content.extents().iter().map(|extent| (extent.length(), &extent.checksum)));
     proto::encode(&(info, &object.attributes, parts))
 }
 
 /// As [`comparable_object`].
-pub(super) fn comparable_version(version: &VersionRecord, shifts_times: bool) -> Vec<u8> {
-    version.object().map_or_else(|| proto::encode(version), |object| comparable_object(object, shifts_times))
+pub(super) fn comparable_version(version: &VersionRecord) -> Vec<u8> {
+    version.object().map_or_else(|| proto::encode(version), comparable_object)
 }
 
 async fn next_file(
     objects: &mut FileCursor<'_>,
     versions: &mut FileCursor<'_>,
-    shifts_times: bool,
 ) -> Result<Option<Item>, Error> {
     let names = [objects.peek_name().await?, versions.peek_name().await?];
     let Some(name) = names.into_iter().flatten().min().map(str::to_owned) else { return Ok(None) };
@@ -157,12 +162,12 @@ async fn next_file(
     let current =
         objects.next_of(&name).await?.map(|value| record::decode::<ObjectRecord>(&value)).transpose()?;
     if let Some(object) = current.as_ref().filter(|object| object.info.position.is_none()) {
-        digest.update(comparable_object(object, shifts_times));
+        digest.update(comparable_object(object));
         (item.bytes, item.blobs, count) = (object.info.size, object.content.blobs(), 1);
     }
     while let Some(value) = versions.next_of(&name).await? {
         let version: VersionRecord = record::decode(&value)?;
-        digest.update(comparable_version(&version, shifts_times));
+        digest.update(comparable_version(&version));
         item.bytes += version.object().map_or(0, |object| object.info.size);
         item.blobs.extend(version.blobs());
         count += 1;

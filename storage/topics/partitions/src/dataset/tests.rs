@@ -220,6 +220,28 @@ async fn newer_records_need_replace() {
     assert_eq!(cluster.describe("t").await, "ab g=1");
 }
 
+/// A shard that returns from a backup older than a restore has the topic's old id. The repair names the loss and its remedy.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shard_from_before_a_restore_is_reported() {
+    let cluster = TestCluster::start(1).await;
+    let (backup, client) = (cluster.backup().await, &cluster.client);
+    cluster.append(batch("c")).await;
+    cluster.restore(&backup, "t", true).await.unwrap();
+    let head = keys::head(&cluster.partition("t").await);
+    let old = backup.spaces[SPACE].values().filter(|it| !it.key.starts_with(keys::TOPICS.as_bytes()));
+    old.fold(client.transaction().delete(&head), |all, it| all.put(&it.key, it.value.clone()))
+        .commit()
+        .await
+        .unwrap();
+    let store = LogStore::new(client, &cluster.node.client, None, rand::make_rng(), RequestMemory::default());
+    let lost =
+        service_host::LostShards::new([proto::shard_of(head.as_bytes(), 256)].into_iter().collect(), 256);
+    let notes = crate::lost_shards::repair(&store, &lost).await.unwrap().concat();
+    assert!(notes.contains("lost its partitions [0]") && notes.contains("--topic t"), "{notes}");
+    cluster.restore(&backup, "t", true).await.unwrap();
+    assert_eq!(cluster.describe("t").await, "ab g=1");
+}
+
 /// Wherever a run ends, clients see the old or the restored topic, and nothing leaks whether it is abandoned or resumed.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interruption_leaks_nothing() {
