@@ -27,7 +27,7 @@ use layout::{
     read_extent, reject_errors, stamp_key, xrange_after_command,
 };
 use location::{TopicLocation, TopicLocationCache};
-pub(crate) use restored::RestoredStreams;
+pub(crate) use restored::{RestoredStreams, is_leftover_stream, is_migration_key};
 use service_host::{Host, Problem};
 use service_keyspace::{InProcessRedisClient, KeyWatcher, Reply, build_command, reply_to_problem};
 use std::sync::Arc;

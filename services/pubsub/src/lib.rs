@@ -14,6 +14,7 @@ mod command;
 mod compat;
 mod consumer;
 mod current_mirror;
+mod dataset;
 mod delivery;
 mod encoding;
 mod group;
@@ -108,9 +109,8 @@ impl Service for PubSubService {
         vec![setting_cache::PUBSUB_RETENTION]
     }
 
-    /// Retained messages are Redis keys.
     fn dataset_kinds(&self) -> Vec<Box<dyn DatasetKind>> {
-        vec![Box::new(service_keyspace::RedisDatasetKind::for_one_space(self.name()))]
+        vec![Box::new(dataset::PubSubDatasetKind::new(self.name()))]
     }
 
     fn topic_attachment(&self) -> Option<Box<dyn TopicAttachment>> {

@@ -1,9 +1,11 @@
 //! What a restore tells pub/sub: the time that must not age messages, and the streams that it has brought.
 
 use crate::legacy_streams::RestoredStreams;
-use crate::retention::{parse_pause, pause_record};
+use crate::retention::{PAUSES, parse_pause, pause_record};
+use futures_util::TryStreamExt;
 use futures_util::future::BoxFuture;
 use proto::{Code, Error, IntoError};
+use service_host::dataset::{ChangeList, DataView};
 use service_host::{RestorePlan, RestorePreview, RestoreTarget};
 use service_partitions::{SPACE as LOG_SPACE, TOPIC_KEY_PREFIX};
 use service_recipes::missing_space_as_empty;
@@ -24,6 +26,28 @@ pub(crate) struct PubSubRestorePlan {
 impl PubSubRestorePlan {
     pub(crate) fn new(space: &'static str) -> Self {
         Self { space, has_keys: false, pauses: Vec::new(), streams: RestoredStreams::default() }
+    }
+
+    /// The plan of a restore that compares; `None` if it writes no stream. Topics in the log get pauses of their own.
+    pub(crate) async fn for_changes(
+        space: &'static str,
+        backup: &dyn DataView,
+        changes: &dyn ChangeList,
+    ) -> Result<Option<Self>, Error> {
+        let (mut plan, mut changes) = (Self { has_keys: true, ..Self::new(space) }, changes.read_changes());
+        while let Some(change) = changes.try_next().await? {
+            if change.wanted.is_some() {
+                plan.streams.add_redis_key(&change.name);
+            }
+        }
+        if plan.streams.topics().next().is_none() {
+            return Ok(None);
+        }
+        let mut pauses = backup.scan(space, PAUSES.as_bytes());
+        while let Some(record) = pauses.try_next().await? {
+            plan.pauses.extend(parse_pause(&record.key, &record.value));
+        }
+        Ok(Some(plan))
     }
 
     /// The keys and values that precede all others.
@@ -98,6 +122,25 @@ impl RestorePlan for PubSubRestorePlan {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dataset_testing::{MemoryChanges, MemoryView};
+    use service_host::dataset::{Item, ItemChange};
+
+    /// A restore that compares marks the streams that it writes and keeps their age. Without any, it pauses nothing.
+    #[tokio::test]
+    async fn changed_streams_are_marked() {
+        let change =
+            |name: &str, wanted| ItemChange { name: name.into(), wanted, current: Some(Item::default()) };
+        let mut backup = MemoryView::default();
+        backup.insert("pubsub", "pauses/10", "20");
+        let mut changes =
+            MemoryChanges(vec![change("bytes:{a}", Some(Item::default())), change("log:{a}", None)]);
+        assert!(PubSubRestorePlan::for_changes("pubsub", &backup, &changes).await.unwrap().is_none());
+
+        changes.0.push(change("log:{b}", Some(Item::default())));
+        let plan = PubSubRestorePlan::for_changes("pubsub", &backup, &changes).await.unwrap().unwrap();
+        let mark = ("streams/{b}/restored".to_owned(), String::new());
+        assert_eq!(plan.first_records(&(30..40)), [pause_record(&(10..20)), pause_record(&(30..40)), mark]);
+    }
 
     /// The pauses of earlier restores are written before any setting.
     #[test]

@@ -2,7 +2,9 @@
 //! because its topic is in the log. The restore marks the first, and the stream's next migration removes the mark.
 
 use super::layout::parse_log_key;
-use super::progress::{MigrationProgress, MigrationStage, parse_progress_key};
+use super::progress::{MigrationProgress, MigrationStage, parse_progress_key, progress_key};
+use proto::Error;
+use service_host::dataset::DataView;
 use service_keyspace::redis_key_of_head;
 use std::collections::BTreeSet;
 
@@ -19,17 +21,38 @@ pub(super) fn restored_key(topic: &str) -> String {
     format!("streams/{{{topic}}}/restored")
 }
 
+/// Whether a key of the service's space records the state of a migration.
+pub(crate) fn is_migration_key(key: &[u8]) -> bool {
+    key.starts_with(b"streams/")
+}
+
+/// Whether the Redis key `name` is a stream that a finished migration has not deleted yet.
+pub(crate) async fn is_leftover_stream(view: &dyn DataView, space: &str, name: &[u8]) -> Result<bool, Error> {
+    let Some(topic) = parse_log_key(name) else { return Ok(false) };
+    let progress = view.get(space, progress_key(&topic).as_bytes()).await?;
+    Ok(progress.is_some_and(|progress| has_moved(&progress.value))
+        && view.get(space, restored_key(&topic).as_bytes()).await?.is_none())
+}
+
+fn has_moved(progress: &[u8]) -> bool {
+    MigrationProgress::decode(progress)
+        .is_some_and(|progress| matches!(progress.stage, MigrationStage::Moved { .. }))
+}
+
 impl RestoredStreams {
     /// Adds a key of the service's space.
     pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) {
         if let Some(topic) = parse_progress_key(key) {
-            let stage = MigrationProgress::decode(value).map(|progress| progress.stage);
-            if matches!(stage, Some(MigrationStage::Moved { .. })) {
+            if has_moved(value) {
                 self.moved.insert(topic.to_owned());
             }
-        } else if let Some(topic) = redis_key_of_head(key).and_then(|key| parse_log_key(&key)) {
-            self.streams.insert(topic);
+        } else if let Some(name) = redis_key_of_head(key) {
+            self.add_redis_key(&name);
         }
+    }
+
+    pub(crate) fn add_redis_key(&mut self, name: &[u8]) {
+        self.streams.extend(parse_log_key(name));
     }
 
     /// The topics whose messages only a stream has.
