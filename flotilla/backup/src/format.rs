@@ -10,5 +10,6 @@ pub(crate) mod manifest;
 pub(crate) mod merge;
 pub(crate) mod packs;
 pub(crate) mod parts;
+mod read_ahead;
 pub(crate) mod stored_files;
 pub(crate) mod tree_history;

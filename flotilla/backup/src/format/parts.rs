@@ -8,17 +8,22 @@
 
 use super::gzip::{GzipReader, ParallelGzipWriter};
 use super::merge::SortedEntrySource;
+use super::read_ahead::ReadAheadReader;
 use crate::error::Error;
 use crate::store::path::BackupPath;
 use crate::store::stream::{BackupFileReader, ChecksumWriter};
 use key_files::backup_entry::{BackupEntryOrTombstone, EntrySortKey, KeyOrSequenceValue};
-use std::io::{self, BufReader, Read, Write};
+use std::collections::VecDeque;
+use std::io::{self, Read, Write};
 
 /// The header of each part; its last digit is the format version.
 const MAGIC: &[u8; 18] = b"flotilla backup 1\n";
 
 /// Uncompressed size at which a part is closed, so that damage is confined to one part.
 const PART_BYTES: u64 = 64 << 20;
+
+/// How many parts a reader that reads ahead has open. Each buffers that fraction of a part, which keeps all their threads busy.
+const READ_AHEAD_PARTS: usize = 2;
 
 /// A finished part's name and checksum.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -109,7 +114,8 @@ impl BackupPartWriter {
 pub(crate) struct BackupPartReader {
     /// The remaining files, in reverse order.
     files: Vec<BackupPath>,
-    open: Option<(BackupPath, BufReader<GzipReader<BackupFileReader>>)>,
+    open: VecDeque<(BackupPath, Box<dyn Read + Send>)>,
+    reads_ahead: bool,
     last: Option<EntrySortKey>,
 }
 
@@ -117,7 +123,27 @@ impl BackupPartReader {
     /// Reads these files, in their order.
     pub(crate) fn new(mut files: Vec<BackupPath>) -> Self {
         files.reverse();
-        Self { files, open: None, last: None }
+        Self { files, open: VecDeque::new(), reads_ahead: false, last: None }
+    }
+
+    /// Decompresses on other threads, for a part's size in memory.
+    pub(crate) fn enable_read_ahead(&mut self) {
+        self.reads_ahead = true;
+    }
+
+    fn open_next_parts(&mut self) -> Result<(), Error> {
+        let open_max = if self.reads_ahead { READ_AHEAD_PARTS } else { 1 };
+        while self.open.len() < open_max
+            && let Some(path) = self.files.pop()
+        {
+            let mut file = open_part(&path)?;
+            if self.reads_ahead {
+                let ahead = ReadAheadReader::start(file, PART_BYTES as usize / READ_AHEAD_PARTS);
+                file = Box::new(ahead.map_err(|error| path.io_failure("read", error))?);
+            }
+            self.open.push_back((path, file));
+        }
+        Ok(())
     }
 }
 
@@ -125,13 +151,13 @@ pub(crate) fn corruption_error(path: &BackupPath, why: impl std::fmt::Display) -
     Error::Failed(format!("{} is damaged: {why}", path.display()))
 }
 
-fn open_part(path: &BackupPath) -> Result<BufReader<GzipReader<BackupFileReader>>, Error> {
+fn open_part(path: &BackupPath) -> Result<Box<dyn Read + Send>, Error> {
     let file = BackupFileReader::open(path).map_err(|error| path.io_failure("read", error))?;
     let mut file = GzipReader::buffered(file);
     let mut head = [0; MAGIC.len()];
     file.read_exact(&mut head).map_err(|error| corruption_error(path, error))?;
     match head == *MAGIC {
-        true => Ok(file),
+        true => Ok(Box::new(file)),
         false if head.starts_with(b"flotilla backup ") => {
             Err(Error::Failed(format!("{} was written by a later build", path.display())))
         }
@@ -144,18 +170,12 @@ impl SortedEntrySource for BackupPartReader {
 
     fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<KeyOrSequenceValue>>, Error> {
         loop {
-            let (path, file) = match &mut self.open {
-                Some(open) => open,
-                None => {
-                    let Some(path) = self.files.pop() else { return Ok(None) };
-                    let file = open_part(&path)?;
-                    self.open.insert((path, file))
-                }
-            };
+            self.open_next_parts()?;
+            let Some((path, file)) = self.open.front_mut() else { return Ok(None) };
             let entry: Option<BackupEntryOrTombstone<KeyOrSequenceValue>> =
                 BackupEntryOrTombstone::read_entry(file).map_err(|why| corruption_error(path, why))?;
             let Some(entry) = entry else {
-                self.open = None;
+                self.open.pop_front();
                 continue;
             };
             if self.last.as_ref().is_some_and(|last| *last >= entry.place) {
@@ -164,5 +184,35 @@ impl SortedEntrySource for BackupPartReader {
             self.last = Some(entry.place.clone());
             return Ok(Some(entry));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Parts that are read ahead keep their order, and one that is cut off fails by name.
+    #[test]
+    fn reading_ahead_keeps_order_and_errors() {
+        let directory = tempfile::tempdir().unwrap();
+        let folder = BackupPath::from(directory.path());
+        let mut writer = BackupPartWriter::new(&folder);
+        for shard in 0..5 {
+            let place = EntrySortKey { shard, ..EntrySortKey::default() };
+            writer.append_entry(&BackupEntryOrTombstone { place, held: None }).unwrap();
+            writer.close_part().unwrap();
+        }
+        let files = Vec::from_iter(writer.finish_parts().unwrap().iter().map(|part| folder.join(&part.name)));
+        let read_shards = || -> Result<Vec<u32>, Error> {
+            let mut reader = BackupPartReader::new(files.clone());
+            reader.enable_read_ahead();
+            std::iter::from_fn(|| reader.next().transpose())
+                .map(|entry| entry.map(|it| it.place.shard))
+                .collect()
+        };
+        assert_eq!(read_shards().unwrap(), [0, 1, 2, 3, 4]);
+        let bytes = std::fs::read(&files[3].address).unwrap();
+        std::fs::write(&files[3].address, &bytes[..bytes.len() - 1]).unwrap();
+        assert!(read_shards().unwrap_err().to_string().contains("part-00004.gz is damaged"));
     }
 }

@@ -8,8 +8,9 @@ use crate::automation::tokens::{BackupTokens, needs_scopes_level};
 use crate::error::Error;
 use crate::format::excerpt::ChainExcerpt;
 use crate::format::inventory::BackupInventory;
-use crate::format::manifest::{StoredBackup, merge_chain};
-use crate::format::merge::InspectedEntries;
+use crate::format::manifest::StoredBackup;
+use crate::format::merge::{EntryMerger, InspectedEntries};
+use crate::format::parts::BackupPartReader;
 use crate::format::stored_files::StoredFiles;
 use crate::kinds::{blob_owners, find_space_id, is_bulk_space, names_blobs, new_restore_plans};
 use crate::node_keys::NodeKeyFilter;
@@ -142,7 +143,7 @@ impl RestoreContents {
         let mut excerpts = RestoreExcerpts::default();
         let mut inspect =
             |entry: &BackupEntryOrTombstone<KeyOrSequenceValue>| excerpts.collect(&spaces, entry);
-        let entries = InspectedEntries { entries: merge_chain(chain)?, inspect: &mut inspect };
+        let entries = InspectedEntries { entries: merge_with_read_ahead(chain)?, inspect: &mut inspect };
         let mut inventory = BackupInventory::read(&manifest.spaces, entries, &*observer, visit).await?;
         drop(progress);
         let moment = BackupMoment::new(manifest.taken_ms, inventory.clock.as_deref());
@@ -282,6 +283,15 @@ impl RestoredSpace {
     fn stage(&self, plans: &[Box<dyn RestorePlan>], key: &[u8]) -> RestoreStage {
         self.plans.first().map_or(RestoreStage::Contents, |plan| plans[*plan].stage(&self.name, key))
     }
+}
+
+/// This pass mostly decompresses. Only the largest backup reads ahead, so that the buffers do not grow with the chain.
+fn merge_with_read_ahead(chain: &[StoredBackup]) -> Result<EntryMerger<BackupPartReader>, Error> {
+    let mut readers = Vec::from_iter(chain.iter().map(StoredBackup::read_entries));
+    if let Some((reader, _)) = readers.iter_mut().zip(chain).max_by_key(|(_, it)| it.manifest.parts.len()) {
+        reader.enable_read_ahead();
+    }
+    EntryMerger::new(readers)
 }
 
 fn is_written_separately(space: &str, plans: &[Box<dyn RestorePlan>]) -> bool {
