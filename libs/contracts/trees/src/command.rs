@@ -361,6 +361,7 @@ impl<'a> TreeCommand<'a> {
                 check_size(Code::BatchTooLarge, "number of items", items.len(), INSTRUCTIONS_MAX)?;
                 items.iter().try_for_each(|item| check_restored_item(item, value_bytes_max))
             }
+            Self::Restore { step: RestoreStep::FinishWithRetention(ms), .. } => check_retention(ms),
             Self::GrantLease { lease, .. } => require(lease != 0, "a lease's id must not be 0"),
             Self::Znodes(ZnodeCommand::OpenSession { session, .. }) => {
                 require(session > 0, "a session's id must be positive")

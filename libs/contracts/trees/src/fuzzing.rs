@@ -10,6 +10,7 @@ use crate::outcome::{TreeOutcome, TreeRefusal};
 use crate::page::TreePage;
 use crate::query::{KeyLookup, QueryKind, TreeQuery, answer};
 use crate::reader::TreeReader;
+use crate::restore::{RestoreStep, RestoredItem};
 use crate::state::{TreePhase, TreeState};
 use crate::store::{OrderedRecords, RawRecord, TreeStore};
 use crate::writer::{apply, fire_timer};
@@ -129,6 +130,13 @@ pub fn level_5_samples() -> Vec<Vec<u8>> {
         has_more_failures: false,
     };
     let dependency = |comparison| StoredValueDependency { instruction: 0, since: 2, comparison };
+    let restored = vec![
+        RestoredItem::Key { key: b"r", value: b"v", lease: 7, ttl_ms: 5_000 },
+        RestoredItem::KeyDeletion(b"k"),
+        RestoredItem::Znode { path: "/r", data: b"v", metadata: Default::default() },
+        RestoredItem::Sequence { path: "/r", at_least: 3 },
+        RestoredItem::ZnodeDeletion("/r"),
+    ];
     let commands = [
         TreeCommand::Znodes(ZnodeCommand::OpenSession {
             session: 9,
@@ -147,6 +155,9 @@ pub fn level_5_samples() -> Vec<Vec<u8>> {
         TreeCommand::CopyValues(vec![range]),
         TreeCommand::RunStaged { upload: 7, parts: 1 },
         TreeCommand::ValueTransaction(vec![put()], vec![dependency(None), dependency(Some(comparison))]),
+        TreeCommand::Restore { run: 1, step: RestoreStep::Begin { pinned_revision: Some(2) } },
+        TreeCommand::Restore { run: 1, step: RestoreStep::Write(restored) },
+        TreeCommand::Restore { run: 1, step: RestoreStep::FinishWithRetention(0) },
         TreeCommand::RaiseFloor(100),
     ];
     let messages = commands.iter().flat_map(TreeCommand::encode);

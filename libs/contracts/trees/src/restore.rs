@@ -16,12 +16,16 @@ pub enum RestoreStep<'a> {
     Write(Vec<RestoredItem<'a>>),
     /// Ends the run.
     Finish,
+    /// Ends the run, and sets the retention.
+    FinishWithRetention(u64),
+    /// Ends the run, and deletes the tree. That succeeds only if it has no leases or sessions.
+    FinishWithDeletion,
 }
 
 /// One write of a run. No ACL applies to it.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, BorrowDecode)]
 pub enum RestoredItem<'a> {
-    /// Writes a key. If its lease has ended, that is granted again with `ttl_ms`.
+    /// Writes a key. If its lease has ended, it gets a new one with `ttl_ms`.
     Key { key: &'a [u8], value: &'a [u8], lease: i64, ttl_ms: u64 },
     /// Deletes a key.
     KeyDeletion(&'a [u8]),

@@ -93,9 +93,11 @@ pub fn apply(
             return apply(store, root, &command);
         }
         _ if tree.stored.is_some() => {}
-        TreeCommand::Load { .. }
-        | TreeCommand::FinishLoad { .. }
-        | TreeCommand::Restore { step: RestoreStep::Write(_) | RestoreStep::Finish, .. } => {
+        TreeCommand::Restore { step: RestoreStep::Begin { pinned_revision }, .. } => match pinned_revision {
+            Some(_) => return Err(TreeRefusal::NoTree),
+            None => tree.open(),
+        },
+        TreeCommand::Load { .. } | TreeCommand::FinishLoad { .. } | TreeCommand::Restore { .. } => {
             return Err(TreeRefusal::Superseded);
         }
         TreeCommand::Delete | TreeCommand::DeleteWithTombstone

@@ -4,7 +4,7 @@ use crate::item::{TreeItem, TreeModel, is_left_alone, refusal};
 use crate::stored_tree::StoredTree;
 use crate::writer::{RestoreSource, RestoreWriter};
 use bytes::Bytes;
-use client::tree::{Tree, TreeCommand, TreeError, TreeRefusal};
+use client::tree::{TreeError, TreeRefusal};
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use proto::{Code, Error, IntoError};
 use service_host::dataset::{
@@ -14,6 +14,7 @@ use service_host::dataset::{
 use sha2::{Digest, Sha256};
 use trees::SPACE;
 use trees::layout::{RootRecord, TreeRoot};
+use trees::restore::RestoreStep;
 
 /// The kind `tree`.
 #[derive(Clone, Copy, Debug)]
@@ -188,11 +189,14 @@ async fn restore_tree(restore: &DatasetRestore<'_>, run: &dyn DatasetWriter) -> 
     writer.begin(None).await.map_err(IntoError::into_error)?;
     // A run that takes over after this check also begins after this one, and so fences it in the tree.
     run.check_ownership().await?;
-    let (mut changes, mut has_other_settings) = (restore.changes.read_changes(), false);
+    let (mut changes, mut last_step) = (restore.changes.read_changes(), RestoreStep::Finish);
     while let Some(change) = changes.try_next().await? {
         match (&change.wanted, &change.current) {
             (Some(item), _) | (_, Some(item)) if item.class == ItemClass::Metadata => {
-                has_other_settings = true
+                last_step = match wanted.root_record {
+                    Some(root) => RestoreStep::FinishWithRetention(root.retention_ms),
+                    None => RestoreStep::FinishWithDeletion,
+                };
             }
             (Some(item), _) => {
                 writer.write_item(&change.name, Some(read_listed(wanted, item).await?)).await?
@@ -201,29 +205,7 @@ async fn restore_tree(restore: &DatasetRestore<'_>, run: &dyn DatasetWriter) -> 
         }
         run.count_applied(&change);
     }
-    let (_, warnings) = writer.finish().await?;
+    let (_, warnings) = writer.finish(last_step).await?;
     warnings.iter().for_each(|warning| run.warn(warning));
-    if has_other_settings {
-        restore_settings(&tree, wanted.root_record, run).await.map_err(IntoError::into_error)?;
-    }
-    Ok(())
-}
-
-/// Deletes a tree that the backup lacks, unless clients have leases or sessions there.
-async fn restore_settings(
-    tree: &Tree,
-    wanted: Option<RootRecord>,
-    run: &dyn DatasetWriter,
-) -> Result<(), TreeError> {
-    if let Some(root) = wanted {
-        tree.execute(&TreeCommand::SetRetention(root.retention_ms)).await?;
-    } else if tree.state().await?.leases > 0 {
-        run.warn(&format!(
-            "the tree {} is emptied but not deleted, because it has live leases or sessions",
-            tree.name()
-        ));
-    } else {
-        tree.execute(&TreeCommand::Delete).await?;
-    }
     Ok(())
 }

@@ -10,6 +10,7 @@ use futures_util::future::try_join;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use proto::{Code, Error, IntoError};
 use service_host::dataset::{DataFuture, ItemFilter};
+use trees::restore::RestoreStep;
 use trees::znodes::{ZnodeKey, data_key, directory_key};
 
 const CHANGE_PAGE_BYTES: u32 = 128 << 10;
@@ -104,7 +105,7 @@ impl TreeRewind {
         let undo_revision = writer.begin(Some(self.revision)).await.map_err(|error| self.explain(error))?;
         observer.note_start(undo_revision);
         Box::pin(self.visit_differences(undo_revision, observer, Some(&mut writer))).await?;
-        let (revision, warnings) = writer.finish().await?;
+        let (revision, warnings) = writer.finish(RestoreStep::Finish).await?;
         Ok(RewindReport { undo_revision, revision, warnings })
     }
 

@@ -113,9 +113,9 @@ impl<'a> RestoreWriter<'a> {
     }
 
     /// Returns the tree's revision, and warnings.
-    pub(crate) async fn finish(mut self) -> Result<(u64, Vec<String>), Error> {
+    pub(crate) async fn finish(mut self, last_step: RestoreStep<'_>) -> Result<(u64, Vec<String>), Error> {
         self.flush().await?;
-        let revision = self.send_step(RestoreStep::Finish).await?.revision;
+        let outcome = self.send_step(last_step).await?;
         let undeleted = self.deletions_requested.saturating_sub(self.deletions_done);
         let counts = [
             (
@@ -124,11 +124,15 @@ impl<'a> RestoreWriter<'a> {
             ),
             (self.orphans, "znodes left out, because an ephemeral znode has taken the place of an ancestor"),
         ];
-        let warnings = counts.iter().filter(|(count, _)| *count > 0);
-        Ok((
-            revision,
-            warnings.map(|(count, what)| format!("tree {}: {what}: {count}", self.tree.name())).collect(),
-        ))
+        let (name, counts) = (self.tree.name(), counts.iter().filter(|(count, _)| *count > 0));
+        let mut warnings =
+            Vec::from_iter(counts.map(|(count, what)| format!("tree {name}: {what}: {count}")));
+        if !outcome.has_succeeded {
+            warnings.push(format!(
+                "the tree {name} is emptied but not deleted, because it has live leases or sessions"
+            ));
+        }
+        Ok((outcome.revision, warnings))
     }
 
     /// False if one is ephemeral.
@@ -212,6 +216,8 @@ impl<'a> RestoreWriter<'a> {
         }
         let outcome = self.send_step(RestoreStep::Write(batch.to_items(self.model)?)).await?;
         self.deletions_done += outcome.amount;
+        // Containers and TTL nodes may end before their next child arrives.
+        self.checked_parents.clear();
         if outcome.has_succeeded {
             return Ok(());
         }

@@ -128,6 +128,22 @@ async fn a_subtree_of_znodes_returns() {
     assert_eq!(replace(&node.client, &backup, &whole, &copy).await.unwrap(), 0);
 }
 
+/// A whole tree gets its retention back, and one that the backup lacks is deleted.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_settings_of_trees_return() {
+    let (node, _session) = start(&[]).await;
+    let [old, later] = ["old", "later"].map(|name| node.client.tree(name).unwrap());
+    old.execute(&TreeCommand::SetRetention(0)).await.unwrap();
+    let backup = MemoryView::snapshot(&node.client, &[SPACE]).await;
+    for tree in [&old, &later] {
+        tree.execute(&TreeCommand::SetRetention(60_000)).await.unwrap();
+        let whole = select(tree.name(), "");
+        assert_eq!(replace(&node.client, &backup, &whole, &whole).await.unwrap(), 1);
+    }
+    assert_eq!(old.state().await.unwrap().retention_ms, 0);
+    assert!(later.state().await.ok().is_none_or(|state| state.check_serving().is_err()));
+}
+
 /// A small rewind is one revision, names each key once, and can be repeated and undone. A refused one writes nothing.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rewind_is_atomic_and_can_be_undone() {

@@ -1,10 +1,71 @@
 //! The runs of restores into a serving tree.
 
 use super::*;
-use crate::restore::{RESTORE_RUN_TTL_MS, RestoreStep, RestoredItem};
+use crate::restore::{RESTORE_RUN_TTL_MS, RestoreStep, RestoredItem, ZnodeMetadata};
+use crate::znodes::{CONTAINER_GRACE_MS, ZnodeAttributes, ZnodeKind};
 
 fn begin(run: u64, revision: u64) -> TreeCommand<'static> {
     TreeCommand::Restore { run, step: RestoreStep::Begin { pinned_revision: Some(revision) } }
+}
+
+/// A new tree whose current run is 2.
+fn shard_with_run() -> MemoryShard {
+    let mut shard = MemoryShard::default();
+    shard.run(TreeCommand::Restore { run: 2, step: RestoreStep::Begin { pinned_revision: None } }).unwrap();
+    shard
+}
+
+/// The holder of an ended lease learns of that, although its keys return for their TTL.
+#[test]
+fn an_ended_lease_stays_ended() {
+    let mut shard = shard_with_run();
+    let keys = [b"a", b"b"].map(|key| RestoredItem::Key { key, value: b"", lease: 7, ttl_ms: 5_000 });
+    shard.run(TreeCommand::Restore { run: 2, step: RestoreStep::Write(keys.into()) }).unwrap();
+    assert_eq!(shard.run(TreeCommand::RenewLease(7)), Err(TreeRefusal::LeaseNotFound));
+    assert_eq!((shard.tree().keys, shard.tree().leases), (2, 1));
+    shard.advance(5_000);
+    assert_eq!((shard.tree().keys, shard.tree().leases), (0, 0));
+}
+
+/// Restored containers and TTL nodes end, except for a container that never had a child.
+#[test]
+fn restored_znodes_expire() {
+    let mut shard = shard_with_run();
+    let znodes = [
+        ("/unused", ZnodeKind::Container, 0),
+        ("/used", ZnodeKind::Container, 3),
+        ("/ttl", ZnodeKind::Ttl(5_000), 0),
+    ];
+    let items = znodes.map(|(path, kind, sequence)| {
+        let attributes = ZnodeAttributes { kind, ..ZnodeAttributes::default() };
+        RestoredItem::Znode {
+            path,
+            data: b"",
+            metadata: ZnodeMetadata { attributes, sequence, ..ZnodeMetadata::default() },
+        }
+    });
+    shard.run(TreeCommand::Restore { run: 2, step: RestoreStep::Write(items.into()) }).unwrap();
+    shard.advance(CONTAINER_GRACE_MS);
+    let left = shard.keys_at(KeyRange::Prefix(&b"/"[..]), shard.tree().revision).unwrap();
+    assert_eq!(Vec::from_iter(left.into_keys()), [b"//unused".to_vec()]);
+    shard.assert_consistent();
+}
+
+/// Only the current run sets the retention or deletes the tree, and a lease keeps the tree. A late rewind does not create it again.
+#[test]
+fn the_last_step_is_fenced() {
+    let mut shard = shard_with_run();
+    for step in [RestoreStep::FinishWithRetention(0), RestoreStep::FinishWithDeletion] {
+        assert_eq!(shard.run(TreeCommand::Restore { run: 1, step }), Err(TreeRefusal::Superseded));
+    }
+    let (mut leased, deletion) =
+        (shard.clone(), TreeCommand::Restore { run: 2, step: RestoreStep::FinishWithDeletion });
+    leased.run(TreeCommand::GrantLease { lease: 7, ttl_ms: 5_000 }).unwrap();
+    assert!(!leased.run(deletion.clone()).unwrap().has_succeeded);
+    assert!(shard.run(deletion).unwrap().has_succeeded);
+    shard.advance(PURGE_DELAY_MS);
+    assert_eq!(shard.run(begin(3, 1)), Err(TreeRefusal::NoTree));
+    assert_eq!(shard.state, None);
 }
 
 /// Pinned history outlasts a compaction, for the run and for its successor, which fences it. An abandoned pin expires.

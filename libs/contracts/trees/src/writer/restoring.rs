@@ -1,6 +1,7 @@
 //! Runs the steps of a restore into a serving tree. The current run is a scratch record, so a client that dies pins nothing for long.
 
 use super::{ScratchRecordName, Timer, TreeWriter};
+use crate::command::TreeCommand;
 use crate::key_range::KeyRange;
 use crate::outcome::TreeRefusal;
 use crate::restore::{RESTORE_RUN_TTL_MS, RestoreStep, RestoredItem};
@@ -20,7 +21,6 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         id: u64,
         step: &RestoreStep<'_>,
     ) -> Result<(bool, u64), TreeRefusal> {
-        let own = self.restore_run().filter(|run| run.id == id).ok_or(TreeRefusal::Superseded);
         match *step {
             RestoreStep::Begin { pinned_revision } => {
                 pinned_revision.map_or(Ok(()), |revision| self.check_pinnable(revision))?;
@@ -31,10 +31,21 @@ impl<S: TreeStore> TreeWriter<'_, S> {
                 }));
             }
             RestoreStep::Write(ref items) => {
-                self.set_restore_run(Some(own?));
-                return Ok(self.write_restored_items(items));
+                self.set_restore_run(Some(self.require_restore_run(id)?));
+                return Ok(self.write_restored_items(id, items));
             }
-            RestoreStep::Finish => own.map(|_| self.set_restore_run(None))?,
+            RestoreStep::Finish => self.end_restore_run(id)?,
+            RestoreStep::FinishWithRetention(retention_ms) => {
+                self.end_restore_run(id)?;
+                self.set_retention(retention_ms);
+            }
+            RestoreStep::FinishWithDeletion => {
+                self.end_restore_run(id)?;
+                if self.state.leases > 0 {
+                    return Ok((false, 0));
+                }
+                return self.execute(&TreeCommand::DeleteWithTombstone);
+            }
         }
         Ok((true, 0))
     }
@@ -56,12 +67,34 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         (run.incarnation == self.state.incarnation).then_some(run)
     }
 
+    fn require_restore_run(&self, id: u64) -> Result<RestoreRun, TreeRefusal> {
+        self.restore_run().filter(|run| run.id == id).ok_or(TreeRefusal::Superseded)
+    }
+
+    fn end_restore_run(&mut self, id: u64) -> Result<(), TreeRefusal> {
+        self.require_restore_run(id).map(|_| self.set_restore_run(None))
+    }
+
     fn set_restore_run(&mut self, run: Option<RestoreRun>) {
         let encoded = run.map(|run| proto::encode(&run));
         self.set_scratch(ScratchRecordName::RestoreRun, encoded.as_deref(), RESTORE_RUN_TTL_MS);
     }
 
-    fn write_restored_items(&mut self, items: &[RestoredItem<'_>]) -> (bool, u64) {
+    /// An ended lease must stay ended: a client that could renew it would believe that it still holds its locks.
+    fn replace_ended_lease(&mut self, run: u64, lease: i64, ttl_ms: u64) -> i64 {
+        if lease == 0 || self.reader().lease_ttl_ms(lease).is_some() {
+            return lease;
+        }
+        // A run's id is random, and the keys of one lease get the same substitute.
+        let substitute = ((lease ^ run as i64) & i64::MAX).max(1);
+        if self.reader().lease_ttl_ms(substitute).is_none() {
+            self.write_lease(substitute, ttl_ms);
+            self.set_timer(Timer::Lease(substitute), Some(ttl_ms));
+        }
+        substitute
+    }
+
+    fn write_restored_items(&mut self, run: u64, items: &[RestoredItem<'_>]) -> (bool, u64) {
         let (mut has_parents, mut deleted) = (true, 0);
         // A znode may take two steps.
         for (item, step) in items.iter().zip((1..u16::MAX).step_by(2)) {
@@ -70,10 +103,7 @@ impl<S: TreeStore> TreeWriter<'_, S> {
                 RestoredItem::Key { key, .. } | RestoredItem::KeyDeletion(key)
                     if self.reader().current(key).is_some_and(|current| current.lease != 0) => {}
                 RestoredItem::Key { key, value, lease, ttl_ms } => {
-                    if lease != 0 && self.reader().lease_ttl_ms(lease).is_none() {
-                        self.write_lease(lease, ttl_ms);
-                        self.set_timer(Timer::Lease(lease), Some(ttl_ms));
-                    }
+                    let lease = self.replace_ended_lease(run, lease, ttl_ms);
                     self.put(key, (value, None), Some(lease), step);
                     self.copy_value(key, value, step);
                 }

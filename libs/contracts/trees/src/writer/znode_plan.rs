@@ -192,12 +192,20 @@ impl<'a, 'r, 'v, R: OrderedRecords> ZnodePlan<'a, 'r, 'v, R> {
             return Some(());
         }
         let old = &znode.directory;
-        let directory = ZnodeDirectory {
+        let mut directory = ZnodeDirectory {
             sequence: old.sequence.max(wanted.sequence).max(self.last_stored_sequence(path).unwrap_or(0)),
             acl_version: old.acl_version.wrapping_add((old.acl != wanted.acl).into()).max(wanted.acl_version),
             acl: wanted.acl.clone(),
             ..*old
         };
+        // A container that has had children must end, also if none of them returns.
+        if wanted.attributes.kind == ZnodeKind::Container
+            && wanted.sequence != 0
+            && old.children_revision == 0
+        {
+            directory.children_revision = self.revision;
+            self.writes.timers.push((path.into(), Some(CONTAINER_GRACE_MS)));
+        }
         if directory != *old {
             self.write_directory(path, directory_counters, &directory);
         }
