@@ -121,9 +121,11 @@ async fn a_token_stays_in_its_database() {
         let is_served = changing.0.rest().await.ends_with("+OK\r\n:1\r\n+OK\r\n");
         assert_eq!(is_served, command == "GET k", "{command}");
     }
-    for (line, body) in
-        [("POST /v1/redis/delete-key", json!({"db": 2, "key": "k"})), ("POST /v1/redis/clients", json!({}))]
-    {
+    for (line, body) in [
+        ("POST /v1/redis/delete-key", json!({"db": 2, "key": "k"})),
+        ("POST /v1/redis/clients", json!({})),
+        ("POST /v1/redis/restored-keys", json!({"db": 2, "keys": []})),
+    ] {
         assert_eq!(secured.api_as(1, &shop).send(line, body).await.status, 403, "{line}");
     }
 }

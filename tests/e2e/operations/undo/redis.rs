@@ -45,3 +45,33 @@ async fn a_flushed_database_comes_back() {
         assert_eq!(redis.integer("DBSIZE").await, keys, "database {db}");
     }
 }
+
+/// More keys are deleted and written than one transaction of a client holds. Large values and functions return too.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_exceeds_the_limits_of_a_transaction() {
+    let (cluster, ports) = start_redis(one_node()).await;
+    let mut redis = RedisConnection::open(&ports.address(0)).await;
+    let pairs = |prefix: &str, count: u32| {
+        Vec::from_iter((0..count).map(|number| format!("{prefix}{number} v"))).join(" ")
+    };
+    assert_eq!(redis.call(&format!("MSET {}", pairs("old", 2_500))).await, "+OK");
+    for key in ["first", "second"] {
+        assert_eq!(redis.integer(&format!("HSET {key} {}", pairs("f", 999))).await, 999);
+    }
+    let push = r#"EVAL "return redis.call('rpush', KEYS[1], string.rep(string.char(255), 3000000))" 1 large"#;
+    assert_eq!(redis.integer(push).await, 1);
+    let load = r##"FUNCTION LOAD "#!lua name=lib\nredis.register_function('size', function(k) return #redis.call('lindex', k[1], 0) end)""##;
+    assert_eq!(redis.call(load).await, "lib");
+    let backup = cluster.path("backup");
+    cluster.flotilla(0, &["backup", &backup]).await;
+
+    for command in ["FLUSHALL", "FUNCTION FLUSH", &format!("MSET {}", pairs("new", 1_500))] {
+        assert_eq!(redis.call(command).await, "+OK");
+    }
+    cluster
+        .flotilla(0, &["restore", &backup, "--redis-db", "0", "--redis-db", "shared", "--replace", "--yes"])
+        .await;
+    for (command, reply) in [("DBSIZE", 2_503), ("HLEN second", 999), ("FCALL size 1 large", 3_000_000)] {
+        assert_eq!(redis.integer(command).await, reply, "{command}");
+    }
+}

@@ -16,7 +16,7 @@ use crate::lane::Prewrite;
 use crate::limits::DATABASES;
 use crate::read_cache::{ReadCache, ReadRequest, StoreKey};
 use crate::restored_keys::RestoredKey;
-use crate::size::change_size;
+use crate::size::{CHUNK_CHANGES_MAX, change_size};
 use crate::store::RedisStore;
 use crate::sweep::sweep_collections;
 use crate::view::{PendingWrite, TxnView};
@@ -28,7 +28,7 @@ use service_host::dataset::{DataStream, DatasetRestore, DatasetWriter, ItemChang
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A batch ends at this many keys, or once their old and new values have this size.
-const BATCH_KEYS_MAX: usize = 2_048;
+const BATCH_KEYS_MAX: usize = 2 * CHUNK_CHANGES_MAX;
 const BATCH_BYTES: u64 = 2 << 20;
 const CONCURRENT_BATCHES_MAX: usize = 4;
 
@@ -104,6 +104,14 @@ struct PendingKeys<'c> {
     bytes: usize,
 }
 
+impl PendingKeys<'_> {
+    /// Only a node's own services may send a transaction of more than 1,024 actions.
+    fn has_room_for(&self, key: &Self) -> bool {
+        self.bytes + key.bytes <= COMMIT_BYTES_MAX
+            && self.writes.len() + key.writes.len() <= CHUNK_CHANGES_MAX
+    }
+}
+
 impl KeyRestore<'_> {
     async fn restore_batch(&self, batch: Vec<ItemChange>) -> Result<(), Error> {
         let places = batch.iter().flat_map(|change| self.destination.head_keys(&change.name));
@@ -117,7 +125,7 @@ impl KeyRestore<'_> {
         view.settings.policies[0] = self.policy;
         for change in &batch {
             let key = self.prepare_key(&mut view, change).await?;
-            if pending.bytes + key.bytes > COMMIT_BYTES_MAX {
+            if !pending.has_room_for(&key) {
                 self.commit_keys(std::mem::take(&mut pending), time).await?;
             }
             pending.changes.extend(key.changes);

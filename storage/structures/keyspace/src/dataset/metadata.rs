@@ -10,7 +10,7 @@ use crate::functions::catalog::{
 };
 use crate::read_cache::{ReadCache, StoreKey};
 use crate::settings::{KeyspaceSettings, SETTINGS_KEY};
-use crate::size::{TAG_BYTES_MAX, change_size};
+use crate::size::{CHUNK_CHANGES_MAX, TAG_BYTES_MAX, change_size};
 use crate::view::{PendingWrite, TxnView};
 use bytes::Bytes;
 use client::{Client, ClusterTime, Value, WritePrecondition};
@@ -186,7 +186,8 @@ impl<'a> MetadataRestore<'a> {
             let begin =
                 || target.client.space(&self.destination.space).transaction().when(CATALOG_KEY, unchanged);
             // Sources that do not fit into one commit go before the catalog, which sorts first.
-            while writes.iter().map(change_size).sum::<usize>() > TAG_BYTES_MAX
+            while (writes.len() > CHUNK_CHANGES_MAX
+                || writes.iter().map(change_size).sum::<usize>() > TAG_BYTES_MAX)
                 && let Some((at, source)) =
                     writes.iter().skip(1).find_map(|(at, it)| Some((at.clone(), it.value.clone()?)))
             {
