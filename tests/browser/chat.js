@@ -2,6 +2,9 @@
 // Browser tests of /chat: node chat.js BINARY, with Chromium's path in CHROMIUM. `run` provides both.
 
 import assert from "node:assert/strict";
+import { mkdtemp, rm } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { test } from "node:test";
 import { dev, servers } from "./cluster.js";
 import { BOUNDED, allowFailover, audit, eventually, open } from "./page.js";
@@ -99,4 +102,21 @@ test("a room goes on at another node when its own is killed, with all that was s
   assert.notEqual(new URL(ann.page.url()).origin, cluster.url(1));
   await eventually(async () => assert.deepEqual(await seen(ann.page), ["1", "2", "3"]));
   await eventually(async () => assert.deepEqual(await seen(bob.page), ["1", "2", "3"]));
+});
+
+test("an open page shows the messages that follow a restore", BOUNDED, async (t) => {
+  const cluster = await dev(t);
+  const folder = await mkdtemp(join(tmpdir(), "flotilla-browser-"));
+  t.after(() => rm(folder, { recursive: true, force: true }));
+  const { page } = await enter(cluster.url(1), "ann");
+  const stored = page.locator("#messages li[data-number]");
+  await say(page, "kept");
+  await stored.getByText("kept").waitFor();
+  await cluster.sh(`flotilla backup ${folder}/backup`);
+  await say(page, "undone");
+  await stored.getByText("undone").waitFor();
+  await cluster.sh(`flotilla restore ${folder}/backup --space chat --replace --yes`);
+  await say(page, "afterwards");
+  await stored.getByText("afterwards").waitFor();
+  assert.equal(await stored.count(), 2);
 });

@@ -44,7 +44,7 @@ const send = (command) => {
 
 function room(name, title = name) {
   if (!rooms.has(name)) {
-    rooms.set(name, { name, title, events: new Map(), first: 0, last: null, unread: 0, mentions: 0, topic: "", people: [], read: 0, hasAll: false });
+    rooms.set(name, { name, title, events: new Map(), times: new Map(), first: 0, last: null, unread: 0, mentions: 0, topic: "", people: [], read: 0, hasAll: false });
   }
   return rooms.get(name);
 }
@@ -163,7 +163,9 @@ const isMention = (event) => event.who !== nick && new RegExp(`(^|[^\\p{L}\\d])@
 
 function onEvent(event) {
   const own = room(event.room);
-  if (event.number <= (own.last ?? 0)) return;
+  if (own.times.get(event.number) === event.time) return;
+  if (event.number <= (own.last ?? 0)) forgetFrom(own, event.number);
+  own.times.set(event.number, event.time);
   if (own.last === null) own.first = event.number;
   own.last = event.number;
   apply(own, event);
@@ -176,6 +178,15 @@ function onEvent(event) {
     drawRooms();
   }
   if (event.room === current) drawMessages();
+}
+
+// A restore has undone these events, and new ones reuse their numbers.
+function forgetFrom(own, number) {
+  for (const known of [own.events, own.times]) {
+    for (const undone of known.keys()) if (undone >= number) known.delete(undone);
+  }
+  own.first = Math.min(own.first, number);
+  own.read = Math.min(own.read, number - 1);
 }
 
 function apply(own, event) {

@@ -353,11 +353,14 @@ async fn forward_events(
     if last.wait_for(Option::is_some).await.is_err() {
         return;
     }
-    let mut known = match after {
-        Some(after) => after,
-        None => last.borrow().unwrap_or_default().saturating_sub(SHOWN as u64),
-    };
     let mut rewind = feed.last_rewind();
+    let cached = last.borrow().unwrap_or_default();
+    let mut known = match after {
+        // Either this node's feed lags, or a restore has undone events that the client has seen.
+        Some(after) if after > cached => after.min(Box::pin(read_last_number(rooms, &feed.room)).await),
+        Some(after) => after,
+        None => cached.saturating_sub(SHOWN as u64),
+    };
     while last.wait_for(|last| *last > Some(known) || feed.last_rewind() != rewind).await.is_ok() {
         if feed.last_rewind() != rewind {
             rewind = feed.last_rewind();
@@ -376,6 +379,17 @@ async fn forward_events(
                 sleep(PRESENCE_INTERVAL).await;
             }
         }
+    }
+}
+
+/// Retries until the cluster answers.
+async fn read_last_number(rooms: &RoomStore, room: &str) -> u64 {
+    loop {
+        match rooms.last_events(room, None, 1).await {
+            Ok(events) => return events.last().map_or(0, |event| event.number),
+            Err(problem) => tracing::debug!(room, %problem, "a room's last event cannot be read; retrying"),
+        }
+        sleep(PRESENCE_INTERVAL).await;
     }
 }
 
