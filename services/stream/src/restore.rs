@@ -81,7 +81,13 @@ async fn plan_job(
             continue;
         }
         checkpoint.restored_source = restored_source;
-        plan.warnings.extend(move_checkpoint(job, &mut checkpoint, id, &restore.ends_for(id)));
+        plan.warnings.extend(move_checkpoint(
+            job,
+            &mut checkpoint,
+            id,
+            &restore.ends_for(id),
+            restore.end_offsets.len(),
+        ));
         plan.warnings.insert(format!(
             "the stream job {job} reads the restored topic {}: start it again if it has failed",
             restore.destination.name
@@ -101,6 +107,7 @@ fn move_checkpoint(
     checkpoint: &mut StreamCheckpoint,
     id: u64,
     ends: &PartitionEnds,
+    partition_count: usize,
 ) -> Vec<String> {
     checkpoint.begun.retain(|record| match record.before {
         PositionUpdate::Number(number) => ends.end_below(id, 0, number).is_none(),
@@ -112,7 +119,7 @@ fn move_checkpoint(
             position.topic_id = id;
             let notes = lower_position(job, position, ends);
             // A read that names a partition which is gone would fail.
-            position.next.truncate(ends.known.len());
+            position.next.truncate(partition_count);
             notes
         }
         SourcePosition::Topic(position) => {
@@ -181,7 +188,7 @@ mod tests {
             (offsets(6, vec![50, 50]), offsets(7, vec![10])),
         ] {
             let mut checkpoint = StreamCheckpoint::new(before);
-            move_checkpoint("sales", &mut checkpoint, 7, &PartitionEnds::of_partition(7, 0, 10));
+            move_checkpoint("sales", &mut checkpoint, 7, &PartitionEnds::of_partition(7, 0, 10), 1);
             assert_eq!(checkpoint.position, after);
         }
     }
