@@ -20,11 +20,14 @@ use std::time::Duration;
 const MARGIN_SHARE: u64 = 8;
 const MARGIN_BYTES_MAX: u64 = 256 << 20;
 
+/// Compaction leaves half of the room to new restore points, up to this much.
+const POINT_RESERVE_BYTES_MAX: u64 = 1 << 30;
+
 /// How often the free space is measured while the backup waits.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The disk of the node that takes a scheduled backup. The default is for any other backup.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct NodeDisk {
     /// The node's data directory.
     pub node_data: Option<PathBuf>,
@@ -80,6 +83,36 @@ impl NodeDisk {
         work: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         run_while_ok(|| data.map_or(Ok(()), |data| self.check_room(data)), work).await
+    }
+
+    /// Runs `work`, which rewrites restore points in `folder`, and drops it while new points still have room there.
+    pub(crate) async fn run_while_spare_room<T>(
+        &self,
+        folder: &BackupPath,
+        work: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        if folder.is_remote() {
+            return work.await;
+        }
+        let path = folder.address.as_path();
+        let measure = || {
+            free_and_total_bytes(path)
+                .map(|(free, _)| free)
+                .map_err(|error| folder.io_failure("measure", error))
+        };
+        let node_bytes = self.data_beside(&[path]).map_or(0, |_| self.node_free_bytes_min);
+        let free_bytes_min =
+            node_bytes + (measure()?.saturating_sub(node_bytes) / 2).min(POINT_RESERVE_BYTES_MAX);
+        let check = || {
+            if measure()? >= free_bytes_min {
+                return Ok(());
+            }
+            Err(Error::Failed(format!(
+                "old points stay until there is room to merge them: free some space on the disk of {}",
+                folder.display()
+            )))
+        };
+        run_while_ok(check, work).await
     }
 
     fn check_room(&self, data: &Path) -> Result<(), Error> {

@@ -6,10 +6,14 @@
 use client::Client;
 use cluster_health::ScrapedMetrics;
 use common::task::SpawnBoxed;
+use std::cell::LazyCell;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 use std::time::Duration;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep};
 
 /// The bytes between two rests. Copying them blocks a replica's state machine for under a millisecond.
@@ -27,6 +31,11 @@ const IDLE_OPERATIONS_PER_SECOND_MAX: f64 = 50.0;
 /// The time between the first two readings of a node's metrics, and between later ones.
 const FIRST_SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Work that only shares a machine with a node rests this many times as long as each slice of it took, up to a maximum.
+const LOCAL_REST_FACTOR: u32 = 3;
+const LOCAL_SLICE: Duration = Duration::from_millis(5);
+const LOCAL_REST_MAX: Duration = Duration::from_secs(2);
 
 /// See the [module](self).
 pub(crate) struct BackupPacer {
@@ -113,6 +122,40 @@ impl BackupPacer {
     }
 }
 
+/// Runs `work`, which sends nothing to the cluster of `client`. For at most `time`, it rests while that cluster is busy.
+pub(crate) async fn give_way_to_clients<T>(
+    client: Option<&Client>,
+    time: Duration,
+    work: impl Future<Output = T>,
+) -> T {
+    // Work that is shorter than a measurement costs the nodes none.
+    let activity = LazyCell::new(|| client.map(ClientActivityMonitor::start).unwrap_or_default());
+    let began_at = Instant::now();
+    rest_between_slices(
+        &|| (FIRST_SAMPLE_INTERVAL..time).contains(&began_at.elapsed()) && !activity.is_idle(),
+        work,
+    )
+    .await
+}
+
+async fn rest_between_slices<T>(should_rest: &dyn Fn() -> bool, work: impl Future<Output = T>) -> T {
+    let mut work = pin!(work);
+    loop {
+        let began_at = Instant::now();
+        let slice = poll_fn(|context| match work.as_mut().poll(context) {
+            Poll::Pending if began_at.elapsed() >= LOCAL_SLICE => Poll::Ready(None),
+            polled => polled.map(Some),
+        });
+        match slice.await {
+            Some(output) => return output,
+            None if should_rest() => {
+                sleep((began_at.elapsed() * LOCAL_REST_FACTOR).min(LOCAL_REST_MAX)).await
+            }
+            None => yield_now().await,
+        }
+    }
+}
+
 /// Follows each node in a task of its own, so that a silent node delays nothing.
 #[derive(Default)]
 struct ClientActivityMonitor {
@@ -195,6 +238,21 @@ mod tests {
             let mut pacer = BackupPacer::for_busy_cluster();
             pacer.limit_rests_to(Duration::from_millis(limit_ms));
             assert_eq!(rest_ms(pacer, 2).await, expected_ms);
+        }
+    }
+
+    /// Local work takes a quarter of the time while clients are busy, and all of it otherwise.
+    #[tokio::test(start_paused = true)]
+    async fn local_work_gives_way() {
+        for (is_busy, expected_ms) in [(false, 100), (true, 400)] {
+            let began_at = Instant::now();
+            let work = async {
+                for _ in 0..10 {
+                    tokio::time::advance(Duration::from_millis(10)).await;
+                }
+            };
+            rest_between_slices(&|| is_busy, work).await;
+            assert_eq!(began_at.elapsed().as_millis(), expected_ms);
         }
     }
 }

@@ -462,6 +462,11 @@ impl StoredBackup {
             let lock =
                 remote.lock_to_read().inspect_err(|error| tracing::debug!(%error, "a backup is not locked"));
             self.folder.lock = lock.ok().map(Arc::new);
+            if self.folder.point_name().is_some()
+                && remote.is_being_removed().map_err(|error| self.folder.io_failure("lock", error))?
+            {
+                return Err(Error::Failed(format!("{} is being removed", self.folder.display())));
+            }
             return Ok(self);
         }
         let path = self.folder.join(MANIFEST);

@@ -11,10 +11,15 @@ use crate::retention::removal::is_absent;
 use crate::retention::rollback::PINNED;
 use crate::store::path::{BackupPath, MANIFEST};
 use crate::store::point_name::{PointKey, PointName, group_generations};
+use bytes::Bytes;
 use std::collections::{HashMap, HashSet};
+use std::io;
 
 /// How often a refresh starts again because a compactor has removed a folder that it had listed.
 const REFRESH_ATTEMPTS_MAX: usize = 10;
+
+/// How many manifests are fetched from a bucket at once.
+const PARALLEL_READS_MAX: usize = 16;
 
 const MARKER_TEXT: &str =
     "This restore point is damaged: `flotilla backup check` says how. After a repair, delete this file.\n";
@@ -156,8 +161,16 @@ impl PointCatalog {
 
     /// Opens exactly this generation. The outer error is the store's, and the inner one the folder's.
     pub(super) fn open_generation(&self, name: PointName) -> Result<Result<StoredBackup, String>, Error> {
+        self.parse_generation(name, self.path_of(name).join(MANIFEST).read_plain_file())
+    }
+
+    fn parse_generation(
+        &self,
+        name: PointName,
+        manifest: io::Result<Bytes>,
+    ) -> Result<Result<StoredBackup, String>, Error> {
         let path = self.path_of(name).join(MANIFEST);
-        match path.read_plain_file() {
+        match manifest {
             Ok(text) => {
                 Ok(StoredBackup::parse_manifest(self.path_of(name), &text).map_err(|why| why.to_string()))
             }
@@ -217,7 +230,10 @@ impl PointCatalog {
         let generations = group_generations(&self.entries);
         self.summaries.retain(|name, _| generations.get(&name.key).is_some_and(|names| names.contains(name)));
         self.unreadable.clear();
-        generations.values().flatten().try_for_each(|name| self.load_summary(*name))?;
+        let new = Vec::from_iter(
+            generations.values().flatten().copied().filter(|name| !self.summaries.contains_key(name)),
+        );
+        new.chunks(PARALLEL_READS_MAX).try_for_each(|names| self.load_summaries(names))?;
         let pins = self.entries.iter().filter_map(|entry| PointName::parse_hidden(entry, PINNED));
         let pinned: HashSet<PointKey> = pins.map(|name| name.key).collect();
         let points = generations.into_values().filter_map(|names| {
@@ -235,11 +251,15 @@ impl PointCatalog {
         Ok(())
     }
 
-    fn load_summary(&mut self, name: PointName) -> Result<(), Error> {
-        if self.summaries.contains_key(&name) {
-            return Ok(());
-        }
-        let summary = self.open_generation(name)?.and_then(|backup| {
+    fn load_summaries(&mut self, names: &[PointName]) -> Result<(), Error> {
+        let paths = Vec::from_iter(names.iter().map(|name| self.path_of(*name).join(MANIFEST)));
+        let manifests =
+            self.folder.read_plain_files(&paths).map_err(|error| self.folder.io_failure("read", error))?;
+        names.iter().zip(manifests).try_for_each(|(name, manifest)| self.add_summary(*name, manifest))
+    }
+
+    fn add_summary(&mut self, name: PointName, manifest: io::Result<Bytes>) -> Result<(), Error> {
+        let summary = self.parse_generation(name, manifest)?.and_then(|backup| {
             PointSummary::from_manifest(&backup.manifest)
                 .ok_or_else(|| format!("{name} is not a restore point"))
         });

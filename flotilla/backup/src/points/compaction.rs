@@ -2,16 +2,17 @@
 //!
 //! Each step adds or removes one folder atomically, and the next pass plans from what it finds. So a pass may stop anywhere, and
 //! several may run at once. A generation goes only while its verified successor is locked. A point goes only if a listing, made
-//! after its lock was tested, shows that nothing builds on it; a writer holds its base's lock until it is listed itself.
+//! under its exclusive lock, shows that nothing builds on it; a writer holds its base's lock until it is listed itself.
 
 use super::catalog::{CatalogPoint, PointCatalog};
 use super::compaction_plan::{PointRewrite, PruningPlan, plan_pruning, plan_shortening};
 use super::rewrite::rewrite_point;
+use crate::backup::node_disk::NodeDisk;
 use crate::error::Error;
 use crate::format::draft::{draft_target, lock_abandoned_draft};
 use crate::observer::Observer;
 use crate::retention::removal::{REMOVED, ignore_absence, remove_if};
-use crate::store::point_name::{DAMAGED, PointName};
+use crate::store::point_name::{DAMAGED, PointKey, PointName};
 use shardctrler::PointRetention;
 use std::collections::HashMap;
 use std::io;
@@ -27,6 +28,16 @@ pub(super) const SCRUB_PASSES: RangeInclusive<u64> = 15..=1_440;
 /// Each removal lists the folder, so a backlog is spread over several passes.
 const REMOVALS_PER_PASS_MAX: usize = 256;
 
+/// A rewrite may fail after it has read and written a whole copy, so the wait before the next doubles up to this many passes.
+const RETRY_PASSES_MAX: u64 = 256;
+
+/// When a rewrite that has failed is tried again.
+#[derive(Default)]
+struct RewriteBackoff {
+    delay_passes: u64,
+    due_pass: u64,
+}
+
 /// See the module.
 pub(super) struct PointCompaction {
     catalog: PointCatalog,
@@ -35,11 +46,22 @@ pub(super) struct PointCompaction {
     passes: u64,
     /// The pass in which each link of the latest chain is next verified.
     scrub_due: HashMap<PointName, u64>,
+    /// By the rewrite's base, since the point to be made full changes as others expire.
+    backoffs: HashMap<Option<PointKey>, RewriteBackoff>,
+    pub(super) node_disk: NodeDisk,
 }
 
 impl PointCompaction {
     pub(super) fn new(catalog: PointCatalog, rule: PointRetention, observer: Arc<dyn Observer>) -> Self {
-        Self { catalog, rule, observer, passes: 0, scrub_due: HashMap::new() }
+        Self {
+            catalog,
+            rule,
+            observer,
+            passes: 0,
+            scrub_due: HashMap::new(),
+            backoffs: HashMap::new(),
+            node_disk: NodeDisk::default(),
+        }
     }
 
     pub(super) fn catalog_mut(&mut self) -> &mut PointCatalog {
@@ -50,8 +72,8 @@ impl PointCompaction {
     pub(super) async fn run_pass(&mut self, may_prune: &dyn Fn() -> bool) -> Result<(), Error> {
         self.passes += 1;
         self.catalog.refresh()?;
-        let cleaned =
-            self.remove_leftovers().map_err(|error| self.catalog.folder.io_failure("clean up", error));
+        self.backoffs.retain(|base, _| base.is_none_or(|key| self.catalog.find_point(key).is_some()));
+        let cleaned = self.remove_leftovers();
         self.scrub_latest_chain().await?;
         let plan =
             if may_prune() { plan_pruning(&self.catalog.points, &self.rule) } else { PruningPlan::default() };
@@ -83,22 +105,45 @@ impl PointCompaction {
         Ok(())
     }
 
+    /// Goes on after a failure: a disk that is too small for a new full point needs thinning all the more.
     async fn rewrite_points(&mut self, rewrites: &[PointRewrite]) -> Result<(), Error> {
+        let mut outcome = Ok(());
         for rewrite in rewrites {
             // Another compactor may have done it, or made the point full.
             let base = self.catalog.find_point(rewrite.point).and_then(|point| point.summary.base);
-            if base.is_some() && base != rewrite.base {
-                rewrite_point(&mut self.catalog, *rewrite, &*self.observer).await?;
+            if base.is_some() && base != rewrite.base && self.is_due(rewrite) {
+                outcome = outcome.and(self.try_rewrite(*rewrite).await);
             }
         }
-        Ok(())
+        outcome
+    }
+
+    fn is_due(&self, rewrite: &PointRewrite) -> bool {
+        self.backoffs.get(&rewrite.base).is_none_or(|backoff| backoff.due_pass <= self.passes)
+    }
+
+    async fn try_rewrite(&mut self, rewrite: PointRewrite) -> Result<(), Error> {
+        let folder = self.catalog.folder.clone();
+        let work = Box::pin(rewrite_point(&mut self.catalog, rewrite, &*self.observer));
+        let outcome = self.node_disk.run_while_spare_room(&folder, work).await;
+        let last = self.backoffs.remove(&rewrite.base).unwrap_or_default();
+        if outcome.is_err() {
+            let delay_passes = (2 * last.delay_passes).clamp(1, RETRY_PASSES_MAX);
+            self.backoffs
+                .insert(rewrite.base, RewriteBackoff { delay_passes, due_pass: self.passes + delay_passes });
+        }
+        outcome
     }
 
     async fn shorten_chains(&mut self) -> Result<(), Error> {
         // Bounded, so that new points cannot keep the pass from its removals.
         for _ in 0..self.catalog.points.len() {
-            let Some(rewrite) = plan_shortening(&self.catalog.points, &self.rule) else { break };
-            rewrite_point(&mut self.catalog, rewrite, &*self.observer).await?;
+            let Some(rewrite) =
+                plan_shortening(&self.catalog.points, &self.rule).filter(|it| self.is_due(it))
+            else {
+                break;
+            };
+            self.try_rewrite(rewrite).await?;
         }
         Ok(())
     }
@@ -181,7 +226,11 @@ impl PointCompaction {
     }
 
     /// Removes what killed processes were writing or removing, and the markers of folders that are gone.
-    fn remove_leftovers(&self) -> io::Result<()> {
+    pub(super) fn remove_leftovers(&self) -> Result<(), Error> {
+        self.try_remove_leftovers().map_err(|error| self.catalog.folder.io_failure("clean up", error))
+    }
+
+    fn try_remove_leftovers(&self) -> io::Result<()> {
         let PointCatalog { folder, entries, unreadable, .. } = &self.catalog;
         for remote in unreadable.iter().filter_map(|(name, _)| self.catalog.path_of(*name).s3_folder()) {
             remote.remove_if_abandoned()?;

@@ -1,18 +1,31 @@
 //! Runs compaction on a thread of its own, so that a long merge delays no restore point.
 
 use super::compaction::PointCompaction;
+use super::compaction_plan::CHAIN_TARGET;
 use super::folder::PointFolder;
+use crate::backup::node_disk::NodeDisk;
+use crate::backup::pacing::give_way_to_clients;
 use crate::error::Error;
 use crate::observer::Observer;
 use crate::store::path::BackupPath;
+use client::Client;
 use std::thread::JoinHandle;
+use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 
+/// What the recorder knew after its last attempt.
+#[derive(Default)]
+struct CompactionRequest {
+    may_prune: bool,
+    /// Shows whether the cluster is busy.
+    client: Option<Client>,
+}
+
 /// The handle of the thread. Dropping it cancels the current pass, and waits until that has removed its draft.
 pub(crate) struct BackgroundCompactor {
-    /// Whether the next pass may prune; `None` once no more passes are wanted.
-    requests: Option<watch::Sender<bool>>,
+    /// `None` once no more passes are wanted.
+    requests: Option<watch::Sender<CompactionRequest>>,
     /// The thread stops when this is dropped.
     cancellation: Option<oneshot::Sender<()>>,
     /// The path that the current pass uses. The channel closes when the thread ends.
@@ -22,9 +35,12 @@ pub(crate) struct BackgroundCompactor {
 
 impl BackgroundCompactor {
     /// Starts the thread, which waits for [`wake`](Self::wake).
-    pub(crate) fn start(folder: &PointFolder) -> Result<Self, Error> {
-        let (compaction, observer) = (folder.new_compaction(), folder.observer.clone());
-        let (requests, requested) = watch::channel(false);
+    pub(crate) fn start(folder: &PointFolder, node_disk: NodeDisk) -> Result<Self, Error> {
+        let (mut compaction, observer) = (folder.new_compaction(), folder.observer.clone());
+        compaction.node_disk = node_disk;
+        // After so many points, the recorder would have to shorten its chain itself.
+        let paced_time = folder.interval.saturating_mul(CHAIN_TARGET as u32);
+        let (requests, requested) = watch::channel(CompactionRequest::default());
         let (cancellation, cancelled) = oneshot::channel::<()>();
         let (in_use, destination) = watch::channel(BackupPath::default());
         let runtime = Handle::current();
@@ -33,7 +49,7 @@ impl BackgroundCompactor {
                 tokio::select! {
                     biased;
                     _ = cancelled => {}
-                    () = run_passes(compaction, requested, in_use, &*observer) => {}
+                    () = run_passes(compaction, requested, paced_time, in_use, &*observer) => {}
                 }
             });
         });
@@ -48,9 +64,9 @@ impl BackgroundCompactor {
     }
 
     /// Asks for a pass. Unless it `may_prune`, neither that pass nor the current one removes a point.
-    pub(crate) fn wake(&self, may_prune: bool) {
+    pub(crate) fn wake(&self, may_prune: bool, client: Option<Client>) {
         if let Some(requests) = &self.requests {
-            requests.send_replace(may_prune);
+            requests.send_replace(CompactionRequest { may_prune, client });
         }
     }
 
@@ -73,7 +89,8 @@ impl Drop for BackgroundCompactor {
 
 async fn run_passes(
     mut compaction: PointCompaction,
-    mut requests: watch::Receiver<bool>,
+    mut requests: watch::Receiver<CompactionRequest>,
+    paced_time: Duration,
     in_use: watch::Sender<BackupPath>,
     observer: &dyn Observer,
 ) {
@@ -84,10 +101,13 @@ async fn run_passes(
         in_use.send_replace(folder.clone());
         // A cancellation that has aborted only the previous client takes effect here.
         tokio::task::yield_now().await;
-        if let Err(error) = compaction.run_pass(&|| *requests.borrow()).await {
+        let client = requests.borrow().client.clone();
+        let may_prune = || requests.borrow().may_prune;
+        let pass = Box::pin(compaction.run_pass(&may_prune));
+        if let Err(error) = give_way_to_clients(client.as_ref(), paced_time, pass).await {
             // The error of a cancelled pass is not reported.
             tokio::task::yield_now().await;
-            observer.warn(&format!("cannot compact the restore points; the next point tries again: {error}"));
+            observer.warn(&format!("cannot compact the restore points, and will try again: {error}"));
         }
     }
 }

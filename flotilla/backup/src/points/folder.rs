@@ -9,7 +9,7 @@ use super::rewrite::rewrite_point;
 use crate::error::Error;
 use crate::format::draft::PartialBackupGuard;
 use crate::format::manifest::{BackupManifest, BaseBackupRef, PointPosition, StoredBackup};
-use crate::observer::Observer;
+use crate::observer::{Observer, Stage, report_liveness};
 use crate::retention::create_folders_durably;
 use crate::retention::rollback::check_not_rolled_back;
 use crate::store::path::BackupPath;
@@ -25,7 +25,7 @@ pub(super) const POINT_CHAIN_MAX: usize = 2 * CHAIN_TARGET;
 pub(crate) struct PointFolder {
     catalog: PointCatalog,
     rule: PointRetention,
-    interval: Duration,
+    pub(super) interval: Duration,
     pub(super) observer: Arc<dyn Observer>,
 }
 
@@ -132,7 +132,13 @@ impl PointFolder {
             let name = points[index].name;
             if points[index].chain_length >= POINT_CHAIN_MAX {
                 let Some(merge) = choose_merge(points, index, &self.rule) else { break };
-                rewrite_point(&mut self.catalog, merge, &*self.observer).await?;
+                // A node ends a recorder that shows no progress.
+                let progress = self.observer.begin_stage(Stage::WriteKeys);
+                report_liveness(
+                    &*progress,
+                    Box::pin(rewrite_point(&mut self.catalog, merge, &*self.observer)),
+                )
+                .await?;
                 continue;
             }
             let error = match StoredBackup::open_backup(self.catalog.path_of(name))

@@ -22,7 +22,7 @@ use crate::automation::pauses::may_prune_backups;
 use crate::cluster::connector::Context;
 use crate::error::Error;
 use attempt::PointRecorder;
-use futures_util::future::{FutureExt, LocalBoxFuture};
+use futures_util::future::LocalBoxFuture;
 use options::{RecorderEvent, RecorderOptions};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -50,7 +50,7 @@ pub fn record_points<'a>(
         let recorded = record_at_intervals(&mut recorder, &mut on_event).await;
         recorder.release_copies().await;
         if let Some(compactor) = recorded? {
-            options.run_while_room(compactor.finish().map(Ok)).await?;
+            compactor.finish().await;
         }
         Ok(())
     })
@@ -64,19 +64,21 @@ async fn record_at_intervals(
     let (mut compactor, mut count, mut delay) = (None::<BackgroundCompactor>, 0_u64, Duration::ZERO);
     let (mut retry_delay, mut failing_since) = (FIRST_RETRY_DELAY, None::<Instant>);
     while options.count.is_none_or(|wanted| count < wanted) {
-        // Compaction writes during the wait, too.
-        let attempt = Box::pin(async {
-            sleep(delay).await;
-            Ok(recorder.record_point().await)
-        });
-        let attempt = options.run_while_room(attempt).await;
+        sleep(delay).await;
+        let attempt = options.run_while_room(Box::pin(async { Ok(recorder.record_point().await) })).await;
+        // Pruning may have been paused for a restore, which fails every point; and a full disk needs the removals.
+        if let Some(compactor) = compactor.as_ref().filter(|_| !matches!(attempt, Ok(Ok(_)))) {
+            compactor.wake(may_prune(context).await, recorder.client.clone());
+        }
         match attempt {
             Ok(Ok(point)) => {
                 let (duration, ended_at) = (point.duration, Instant::now());
                 on_event(RecorderEvent::Recorded(Box::new(point)));
-                let running =
-                    compactor.take().map_or_else(|| BackgroundCompactor::start(&recorder.folder), Ok)?;
-                compactor.insert(running).wake(may_prune(context).await);
+                let running = compactor.take().map_or_else(
+                    || BackgroundCompactor::start(&recorder.folder, options.node_disk.clone()),
+                    Ok,
+                )?;
+                compactor.insert(running).wake(may_prune(context).await, recorder.client.clone());
                 // Without a gap between slow points, the nodes could never collect chunks.
                 let gap = options.interval.min(duration / 4);
                 delay = options.interval.saturating_sub(duration + ended_at.elapsed()).max(gap);
@@ -93,9 +95,8 @@ async fn record_at_intervals(
             }
             Err(shortage) => {
                 on_event(RecorderEvent::Failed(shortage));
-                (compactor, delay) = (None, Duration::ZERO);
+                delay = options.interval;
                 recorder.release_copies().await;
-                sleep(options.interval).await;
             }
         }
     }

@@ -1,5 +1,6 @@
 //! Tests of a folder of restore points, on real files.
 
+mod bucket;
 mod model;
 mod planning;
 
@@ -9,6 +10,7 @@ use super::compactor::BackgroundCompactor;
 use super::folder::{POINT_CHAIN_MAX, PointFolder};
 use super::lookup::{find_backup_at, find_backup_by_id};
 use super::time::PointTime;
+use crate::backup::node_disk::NodeDisk;
 use crate::format::draft::PartialBackupGuard;
 use crate::format::manifest::{BackupManifest, FORMAT, StoredBackup};
 use crate::format::merge::SortedEntrySource;
@@ -87,8 +89,8 @@ async fn chains_are_bounded_without_pruning() {
     let (_folder, recorder) = record_points("all:1s", 70).await;
     let longest = || recorder.list().iter().map(|point| point.chain_length).max().unwrap();
     assert!(longest() <= POINT_CHAIN_MAX);
-    let compactor = BackgroundCompactor::start(&recorder.folder).unwrap();
-    compactor.wake(false);
+    let compactor = BackgroundCompactor::start(&recorder.folder, NodeDisk::default()).unwrap();
+    compactor.wake(false, None);
     compactor.finish().await;
     assert!(longest() <= CHAIN_TARGET && recorder.list().len() == 70);
     recorder.assert_points_unchanged().await;
@@ -224,4 +226,38 @@ async fn a_search_finds_or_refuses_by_name() {
         let found = find_backup_at(&path, PointTime::At(START_MS + at_ms), Some("a"), &Silent).unwrap();
         assert_eq!(found.taken_ms, START_MS + taken_ms);
     }
+}
+
+/// Without room on the node's disk, compaction writes nothing and tries ever less often. With room, it catches up.
+#[tokio::test]
+async fn compaction_leaves_the_node_its_room() {
+    let (folder, recorder) = record_points("all:1ms", 3).await;
+    let mut compaction = recorder.folder.new_compaction();
+    compaction.node_disk = NodeDisk {
+        node_data: Some(folder.path().into()),
+        node_free_bytes_min: u64::MAX,
+        expect_folder: true,
+    };
+    for pass in 1..16_u32 {
+        assert_eq!(compaction.run_pass(&|| true).await.is_err(), pass.is_power_of_two(), "{pass}");
+        assert_eq!(recorder.path.entry_names().unwrap().len(), 3);
+    }
+    compaction.node_disk.node_free_bytes_min = 0;
+    compaction.run_pass(&|| true).await.unwrap();
+    assert_eq!(numbers(&recorder), [3]);
+}
+
+/// Thinning goes on while the new full point cannot be written.
+#[tokio::test]
+async fn a_failed_rewrite_does_not_stop_thinning() {
+    let (_folder, mut recorder) = record_points("1s:2s", 1).await;
+    let mut compaction = recorder.folder.new_compaction();
+    compaction.run_pass(&|| true).await.unwrap();
+    recorder.record(25).await;
+    // Unreadable, but not known to be damaged.
+    let part = recorder.list()[0].folder.join("part-00001.gz");
+    std::fs::remove_file(&part).unwrap();
+    std::fs::create_dir(&part).unwrap();
+    compaction.run_pass(&|| true).await.unwrap_err();
+    assert!(numbers(&recorder).ends_with(&[11, 16, 21, 26]));
 }

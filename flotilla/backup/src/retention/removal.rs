@@ -50,6 +50,11 @@ pub(crate) fn remove_if(
 ) -> Result<bool, Error> {
     let failure = |error: io::Error| backup.folder.io_failure("delete", error);
     if let Some(remote) = backup.folder.s3_folder() {
+        // Only the readers of points look for a remover's lock: those of other backups may be of an earlier release.
+        if backup.folder.point_name().is_some() {
+            let Some(lock) = remote.lock_to_remove().map_err(failure)? else { return Ok(false) };
+            return if check()? { lock.remove_backup().map(|()| true).map_err(failure) } else { Ok(false) };
+        }
         if remote.is_locked().map_err(failure)? || !check()? {
             return Ok(false);
         }

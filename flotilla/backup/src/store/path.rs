@@ -6,6 +6,7 @@ use super::s3::{S3Bucket, S3Folder, S3FolderLock};
 use crate::error::Error;
 use bytes::Bytes;
 use common::path::parent_folder;
+use futures_util::future::{FutureExt, join_all};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -138,6 +139,14 @@ impl BackupPath {
             Some(bucket) => bucket.run_blocking(bucket.get_small_object(&self.object_key())),
             None => std::fs::read(&self.address).map(Bytes::from),
         }
+    }
+
+    /// Reads such `files` of this store at once, without a cache.
+    pub(crate) fn read_plain_files(&self, files: &[Self]) -> io::Result<Vec<io::Result<Bytes>>> {
+        let Some(bucket) = &self.bucket else { return Ok(files.iter().map(Self::read_plain_file).collect()) };
+        let keys = Vec::from_iter(files.iter().map(Self::object_key));
+        let reads = join_all(keys.iter().map(|key| bucket.get_uncached_object(key)));
+        bucket.run_blocking(reads.map(Ok))
     }
 
     /// Durably writes a small file that is never encrypted.

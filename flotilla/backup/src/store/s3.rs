@@ -7,6 +7,8 @@ mod bucket;
 mod endpoint;
 mod folder;
 #[cfg(test)]
+pub(crate) mod memory_store;
+#[cfg(test)]
 mod tests;
 mod transport;
 mod upload;

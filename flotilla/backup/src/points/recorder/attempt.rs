@@ -19,6 +19,7 @@ use crate::format::manifest::{BackupManifest, StoredBackup};
 use crate::observer::{Stage, report_liveness};
 use crate::points::folder::{NewPoint, PointFolder};
 use crate::retention::create_folders_durably;
+use client::Client;
 use futures_util::future::join_all;
 use std::cell::Cell;
 use std::sync::Arc;
@@ -37,6 +38,8 @@ pub(super) struct PointRecorder<'a> {
     pub(super) context: &'a Context,
     pub(super) options: &'a RecorderOptions,
     pub(super) folder: PointFolder,
+    /// That of the last attempt which reached the cluster.
+    pub(super) client: Option<Client>,
     cluster_id: Option<String>,
     copies: Vec<GroupCopyDownload>,
     writer: PointWriter,
@@ -51,10 +54,15 @@ impl<'a> PointRecorder<'a> {
         let (rule, observer) = (options.retention.clone(), context.observer.clone());
         let folder =
             PointFolder::open(&options.folder, cluster_id.as_deref(), rule, options.interval, observer)?;
+        // Compaction starts after the first point, which may need the room that killed recorders have taken.
+        if let Err(error) = folder.new_compaction().remove_leftovers() {
+            context.observer.warn(&error.to_string());
+        }
         Ok(Self {
             context,
             options,
             folder,
+            client: None,
             cluster_id,
             copies: Vec::new(),
             writer: PointWriter::default(),
@@ -96,6 +104,7 @@ impl<'a> PointRecorder<'a> {
                     .into(),
             ));
         }
+        self.client = Some(source.client.clone());
         let chunks = Arc::new(ChunkClient::new(&source.client, self.context).await?);
         let (without_files, observer) = (self.options.without_files, self.context.observer.clone());
         let work = Box::pin(self.copy_and_write(&source, &chunks, &inherited, began_at));

@@ -162,3 +162,15 @@ async fn an_unwritable_destination_causes_no_new_copy() {
     fs::set_permissions(folder.path(), Permissions::from_mode(0o700)).unwrap();
     assert!(!recorder.record_point().await.unwrap().is_resync);
 }
+
+/// The draft of a killed recorder goes before the next one needs its room.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_recorder_first_removes_leftovers() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_node, context, options) = start_node(folder.path()).await;
+    let draft = folder.path().join(".point-0000000001-2026-12-21T03-00-00.200Z-5f3a9c01.abcdef.partial");
+    fs::create_dir(&draft).unwrap();
+    fs::write(draft.join("part-00001.gz"), "").unwrap();
+    PointRecorder::open(&context, &options).await.unwrap();
+    assert!(!draft.exists());
+}

@@ -19,6 +19,8 @@ use tokio::time::sleep;
 
 const WRITE_LOCK: &str = "lock-write-";
 const READ_LOCK: &str = "lock-read-";
+/// A write lock that also keeps readers out.
+const REMOVAL_LOCK: &str = "lock-write-removing-";
 
 const LOCK_TTL_MS: u64 = 600_000;
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
@@ -56,7 +58,7 @@ enum DraftPhase {
     Absent,
     /// It has written files of these sizes.
     Writing(BTreeMap<String, u64>),
-    /// The manifest may still arrive, so the files and the lock must stay.
+    /// The manifest may still arrive or go, so the files and the lock must stay.
     Committing,
 }
 
@@ -96,7 +98,29 @@ impl S3Folder {
 
     /// Whether a command is using the backup.
     pub(crate) fn is_locked(&self) -> io::Result<bool> {
-        self.bucket.run_blocking(async { self.has_live_lock(&self.file_names().await?).await })
+        self.has_live_lock_named(&|_| true)
+    }
+
+    /// Locks the backup for removal; `None` if a command is using it. A remover and a reader each write their own lock before they
+    /// look for the other's, so at least one of them gives way.
+    pub(crate) fn lock_to_remove(&self) -> io::Result<Option<S3FolderLock>> {
+        // A removal that cannot succeed must not turn further readers away.
+        if self.is_locked()? {
+            return Ok(None);
+        }
+        let lock = self.create_lock(REMOVAL_LOCK)?;
+        let is_shared = self.has_live_lock_named(&|name| name != lock.name)?;
+        Ok((!is_shared).then_some(lock))
+    }
+
+    /// See [`lock_to_remove`](Self::lock_to_remove).
+    pub(crate) fn is_being_removed(&self) -> io::Result<bool> {
+        self.has_live_lock_named(&|name| name.starts_with(REMOVAL_LOCK))
+    }
+
+    fn has_live_lock_named(&self, is_wanted: &dyn Fn(&str) -> bool) -> io::Result<bool> {
+        let names = Vec::from_iter(self.list_entries()?.files.into_keys().filter(|name| is_wanted(name)));
+        self.bucket.run_blocking(self.has_live_lock(&names))
     }
 
     pub(crate) fn is_lock_name(name: &str) -> bool {
@@ -236,6 +260,21 @@ impl S3FolderLock {
             folder.bucket.put_object(&folder.object_key(folder.manifest), manifest).await?;
             *draft = DraftPhase::Absent;
             Ok(())
+        })
+    }
+
+    /// Removes the backup that was [locked for that](S3Folder::lock_to_remove).
+    pub(crate) fn remove_backup(self) -> io::Result<()> {
+        let folder = &self.folder;
+        folder.bucket.run_blocking(async {
+            self.confirm_held().await?;
+            *self.draft.lock().await = DraftPhase::Committing;
+            if let Err(error) = folder.bucket.delete_object(&folder.object_key(folder.manifest)).await {
+                // Keys that may not delete can only let the lock expire, so that the backup is readable again.
+                folder.put_lock(&self.name, &LockRecord::default()).await?;
+                return Err(error);
+            }
+            folder.remove_files(&folder.file_names().await?).await
         })
     }
 

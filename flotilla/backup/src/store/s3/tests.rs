@@ -1,10 +1,10 @@
 //! The client against a scripted store, for the failures that a real one does not produce on request.
 
-use super::{S3Bucket, S3Endpoint, S3Folder};
-use crate::observer::Silent;
+use super::memory_store::{connect_bucket, read_request};
+use super::{S3Bucket, S3Folder};
 use std::io;
 use std::sync::Arc;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
@@ -15,27 +15,14 @@ async fn scripted_bucket(responses: Vec<String>) -> (Arc<S3Bucket>, JoinHandle<V
     let store = common::task::spawn(async move {
         let mut heads = Vec::new();
         for response in responses {
-            let (mut stream, mut head) = (BufReader::new(listener.accept().await.unwrap().0), String::new());
-            while stream.read_line(&mut head).await.unwrap() > 2 {}
-            let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-            stream.read_exact(&mut vec![0; length.unwrap_or(0)]).await.unwrap();
+            let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+            let (head, _) = read_request(&mut stream).await.unwrap();
             stream.write_all(response.as_bytes()).await.unwrap();
             heads.push(head);
         }
         heads
     });
-    let variable = |name: &str| match name {
-        "AWS_ENDPOINT_URL" => Some(url.as_str()),
-        _ => name.contains("ACCESS_KEY").then_some("key"),
-    };
-    let http = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
-    (
-        Arc::new(S3Bucket::new(
-            S3Endpoint { http, ..S3Endpoint::from_variables("b", variable).unwrap() },
-            Arc::new(Silent),
-        )),
-        store,
-    )
+    (connect_bucket(&url), store)
 }
 
 fn response(status: u16, headers: &str, body: &str) -> String {
