@@ -1,6 +1,6 @@
 //! Restores of parts of trees, and rewinds.
 
-use crate::support::{SecuredCluster, ShapeExt, one_node};
+use crate::support::{ClusterExt, SecuredCluster, one_node};
 use client::tree::KeyRange;
 
 /// Deleted keys return from the history, with a token for that tree alone, and a prefix returns from a backup.
