@@ -1,6 +1,6 @@
 //! Restores of buckets and files into running clusters.
 
-use crate::support::{ClusterExt, MIB, ShapeExt, assert_file, content, one_node, put_file};
+use crate::support::{ClusterExt, MIB, assert_file, content, one_node, put_file};
 use tests::Cluster;
 
 /// A deleted file returns beside newer ones, a bucket is put back, and a cluster that has never stored a chunk takes a file.
