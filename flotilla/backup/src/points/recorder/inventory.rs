@@ -189,7 +189,7 @@ impl IncrementalInventory {
                 *record = entry.cloned().or(tombstone).map(Box::new);
             }
             InventoryKey::IncompleteTree(name) if entry.is_some() => {
-                drop(self.incomplete_trees.insert(name.clone()))
+                self.incomplete_trees.insert(name.clone());
             }
             InventoryKey::IncompleteTree(name) => drop(self.incomplete_trees.remove(name)),
             InventoryKey::SealedSigningKey(sealed) => self.sealed_signing_key = entry.map(|_| sealed.clone()),
