@@ -93,10 +93,8 @@ pub fn apply(
             return apply(store, root, &command);
         }
         _ if tree.stored.is_some() => {}
-        TreeCommand::Restore { step: RestoreStep::Begin { pinned_revision }, .. } => match pinned_revision {
-            Some(_) => return Err(TreeRefusal::NoTree),
-            None => tree.open(),
-        },
+        TreeCommand::Restore { step: RestoreStep::Begin { pinned_revision: None }, .. } => tree.open(),
+        TreeCommand::Restore { step: RestoreStep::Begin { .. }, .. } => return Err(TreeRefusal::NoTree),
         TreeCommand::Load { .. } | TreeCommand::FinishLoad { .. } | TreeCommand::Restore { .. } => {
             return Err(TreeRefusal::Superseded);
         }
