@@ -80,7 +80,7 @@ pub struct BackupManifest {
     /// The cluster's shard count.
     pub(crate) shards: u32,
     /// The time of the snapshot, in milliseconds since 1970.
-    pub(crate) taken_ms: u64,
+    pub taken_ms: u64,
     /// The same time in readable form.
     pub taken: String,
     /// The replicated time of each shard's group, by the first shard of each run with the same time; 0 for missing shards.
