@@ -150,3 +150,18 @@ async fn level_4_restores_in_whole_and_in_part() {
         assert_eq!(parts.cli.text(line).await, whole.cli.text(line).await, "{line}");
     }
 }
+
+/// The backups of commit 26b70b8 have spaces and Redis' keys, and keep persistent topics in streams.
+#[tokio::test(flavor = "multi_thread")]
+async fn level_2_restores_in_whole_and_in_part() {
+    let samples = [
+        SampleItem("--space", "default", "later", "second"),
+        SampleItem("--space", "billing", "invoice", "12.50"),
+        SampleItem("--redis-db", "0", "person", "1815"),
+    ];
+    let (whole, parts) = inspect_and_restore(2, &samples).await;
+    parts.cli.expect(0, &["restore", BACKUP, "--space", "pubsub", "--into-existing", "--yes"]).await;
+    for node in [whole, parts] {
+        assert_eq!(node.cli.text("sub bills --from 1 --count 2").await, "bill 1\nbill 2\n");
+    }
+}
