@@ -165,3 +165,21 @@ async fn level_2_restores_in_whole_and_in_part() {
         assert_eq!(node.cli.text("sub bills --from 1 --count 2").await, "bill 1\nbill 2\n");
     }
 }
+
+/// The backups of commit 4e490113 have files and topics.
+#[tokio::test(flavor = "multi_thread")]
+async fn level_3_restores_in_whole_and_in_part() {
+    let samples = [
+        SampleItem("--space", "default", "later", "second"),
+        SampleItem("--space", "billing", "invoice", "12.50"),
+        SampleItem("--redis-db", "0", "person", "1815"),
+        SampleItem("--bucket", "photos", "large", "the end"),
+        SampleItem("--topic", "orders", "0", "brush"),
+        SampleItem("--topic", "bills", "0", "bill 2"),
+    ];
+    let (whole, parts) = inspect_and_restore(3, &samples).await;
+    for node in [whole, parts] {
+        assert_eq!(node.cli.text("topic consume orders --group billing --count 1").await, "brush\n");
+        assert_eq!(node.cli.text("sub bills --from 1 --count 2").await, "bill 1\nbill 2\n");
+    }
+}
