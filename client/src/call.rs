@@ -29,6 +29,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use traces::TraceContext;
+pub(crate) use transaction_batcher::TRANSACTION_BYTES_MAX;
 use transaction_batcher::TransactionBatcher;
 
 /// How often a call restarts under a new session before it fails.

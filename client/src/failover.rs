@@ -2,6 +2,7 @@
 //!
 //! It resends a request that may have taken effect only if its [`RetryAndTimeoutPolicy`] allows that.
 
+use crate::call::TRANSACTION_BYTES_MAX;
 use crate::config::DEADLINE_MAX;
 use crate::directory::{NodePreference, TriedNodes};
 use crate::fault::{AttemptFailure, AttemptFailureCause};
@@ -10,7 +11,7 @@ use crate::lane::{ANSWER_GRACE, AttemptTimeouts, NodeSendQueue};
 use crate::request_sessions::OpenRequest;
 use crate::{Client, Error};
 use futures_util::future::BoxFuture;
-use proto::request::{Operation, Reply, Request};
+use proto::request::{KeyAction, Operation, Reply, Request, Transaction};
 use proto::{Code, FailureOutcome, GroupId, ShardId, shard_of};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -94,9 +95,13 @@ impl Client {
                 _ => None,
             };
             let (open, retry) = (open.as_ref(), retry.with_stamp(open.as_ref()));
-            // A node that takes all writes of a sequence knows its last number.
-            let sequence_group = match &operation {
+            let preferred_group = match &operation {
+                // A node that takes all writes of a sequence knows its last number.
                 Operation::PutNext { prefix, .. } if open.is_some() => Some(self.core.group_of(prefix)),
+                // An embedded client reaches its own node without a copy.
+                Operation::Transaction(transaction) if self.core.directory.local_node_queue().is_none() => {
+                    self.group_of_large_puts(transaction)
+                }
                 _ => None,
             };
             let request = &Request {
@@ -126,9 +131,19 @@ impl Client {
                     );
                 })
             };
-            let aim = group.or(sequence_group).map_or(NodePreference::Any, NodePreference::Leader);
+            let aim = group.or(preferred_group).map_or(NodePreference::Any, NodePreference::Leader);
             self.run_with_failover_from(aim, retry, deadline, attempt).await
         })
+    }
+
+    /// The group of the first put, if the puts are so large that forwarding them would cost more than the rest of the request.
+    fn group_of_large_puts(&self, transaction: &Transaction) -> Option<GroupId> {
+        let mut puts = transaction.then.iter().filter_map(|action| match action {
+            KeyAction::Put(place, value, _) => Some((&place.key, value)),
+            KeyAction::Get(_) | KeyAction::Delete(_) => None,
+        });
+        let bytes: usize = puts.clone().map(|(key, value)| key.len() + value.len()).sum();
+        puts.next().filter(|_| bytes > TRANSACTION_BYTES_MAX).map(|(key, _)| self.core.group_of(key))
     }
 
     /// The group whose leader gets `request`, if that is a transaction that may join a batch. A batch carries no trace.

@@ -31,7 +31,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 const PATH: &str = "/v1/txn";
 
 /// The most bytes of keys and values in a transaction that joins a batch. Beyond that, a request of its own costs little more.
-const TRANSACTION_BYTES_MAX: usize = 16 << 10;
+pub(crate) const TRANSACTION_BYTES_MAX: usize = 16 << 10;
 
 /// The most bytes in a batch, unless the cluster's limit is lower.
 const BATCH_BYTES_MAX: usize = 256 << 10;
