@@ -12,6 +12,7 @@ loop do
   sleep 0.05
   store.incr("redis-rb")
   puts store.call("CLIENT", "ID")
-rescue Redis::BaseError, OpenSSL::SSL::SSLError => error
+rescue Redis::BaseError, OpenSSL::SSL::SSLError, SystemCallError => error
+  # redis-rb 4 does not wrap the errors of a TLS handshake, such as the reset by a node that dies in it.
   warn "redis-rb: #{error}"
 end
