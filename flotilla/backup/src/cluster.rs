@@ -3,4 +3,5 @@
 pub(crate) mod admin;
 pub(crate) mod chunk_client;
 pub(crate) mod connector;
+pub(crate) mod last_point;
 pub(crate) mod space_list;

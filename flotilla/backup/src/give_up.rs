@@ -9,6 +9,7 @@
 
 mod automations;
 mod blobs;
+mod outdated_backup;
 mod preview;
 mod source;
 mod upload;
@@ -120,6 +121,7 @@ async fn replace_groups(
     for (group, lost) in &groups {
         text.push_str(&preview::describe(&client, &map, *group, lost, &source).await?);
     }
+    text.push_str(&outdated_backup::describe_outdated_data(&client, context, &source, &previewed).await?);
     text.push_str(&rules.describe(pauses.is_supported));
     let saved_trees = source.backup().map(|backup| &backup.manifest.tree_revisions);
     for (name, _) in &options.tree_revisions {

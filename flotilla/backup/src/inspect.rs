@@ -3,7 +3,10 @@
 use crate::datasets::backup_view::BackupView;
 use crate::datasets::compare::{CompareOptions, Comparison, ItemCount, compare_datasets};
 use crate::datasets::expansion::{DatasetPair, find_datasets, require_items};
+use crate::datasets::kinds::dataset_kinds;
 use crate::datasets::selector::SelectorSet;
+use crate::datasets::space_kind::SpaceKind;
+use crate::datasets::space_roles::{SpaceRole, SpaceRoles};
 use crate::error::Error;
 use crate::observer::Observer;
 use futures_util::TryStreamExt;
@@ -15,8 +18,22 @@ pub async fn list_datasets(view: &BackupView, selectors: &SelectorSet) -> Result
     find_datasets(selectors, &[view]).await
 }
 
+/// All datasets with their sizes, in order, except the empty spaces of services.
+pub async fn summarize_datasets(view: &BackupView) -> Result<Vec<(DatasetPair, ItemCount)>, Error> {
+    let (roles, mut listed) = (SpaceRoles::new(dataset_kinds()), Vec::new());
+    for dataset in list_datasets(view, &SelectorSet::default()).await? {
+        let count = count_contents(view, &dataset).await?;
+        let is_internal = dataset.kind.name() == SpaceKind::NAME
+            && !matches!(roles.role_of(&dataset.source.dataset), SpaceRole::User);
+        if count.items > 0 || !is_internal {
+            listed.push((dataset, count));
+        }
+    }
+    Ok(listed)
+}
+
 /// Counts a dataset's items, without its metadata.
-pub async fn count_contents(view: &BackupView, dataset: &DatasetPair) -> Result<ItemCount, Error> {
+async fn count_contents(view: &BackupView, dataset: &DatasetPair) -> Result<ItemCount, Error> {
     let (mut items, mut count) = (dataset.kind.list_items(view, &dataset.source), ItemCount::default());
     while let Some(item) = items.try_next().await? {
         if item.class == ItemClass::Contents {

@@ -53,7 +53,7 @@ pub use error::Error;
 pub use format::damage::BackupDamage;
 pub use format::manifest::{BackupManifest, BaseBackupRef};
 pub use give_up::{GIVEN_UP_PATH, GiveUpOptions, RepairedGroups, give_up_groups};
-pub use inspect::{compare_backups, count_contents, find_item, list_datasets};
+pub use inspect::{compare_backups, find_item, list_datasets, summarize_datasets};
 pub use kinds::find_space_id;
 pub use listing::{ListedBackup, describe_backup, list_backups};
 pub use observer::{Observer, Progress, Question, Stage};

@@ -4,6 +4,7 @@
 //! continue. It must write nothing before all files are verified, and must not leave a restricted space unrestricted. The automations
 //! whose rules it brings are paused from before its first key until after its last.
 
+mod admin_fence;
 mod automations;
 mod blob_copy;
 mod checkpoint;
@@ -205,6 +206,11 @@ async fn load_in_bulk(
     } else {
         check_destination(options, &mut contents, selection, (&client, context), &there).await?;
         if options.into_existing
+            && let Some(hint) = parts::describe_undo(context, manifest.taken_ms).await?
+        {
+            context.observer.note(&hint);
+        }
+        if options.into_existing
             && let Some(origin) = find_foreign_origin(&chain[0], &client, context).await?
             && require_empty(&client, &contents, &there, selection).await.is_err()
         {
@@ -279,7 +285,8 @@ async fn load_in_bulk(
     }
     // All trees share the limits of their space.
     if options.trees().is_empty() {
-        rate_limits::restore_rate_limits(context, &chain[0], &wanted, selection.is_none()).await?;
+        let fenced = admin_fence::fence_admin_calls(context, &run);
+        rate_limits::restore_rate_limits(&fenced, &chain[0], &wanted, selection.is_none()).await?;
         spaces.apply_backup_rules(&wanted).await?;
     }
     let has_tokens = retry_while_full(options.timeout, || {

@@ -9,7 +9,7 @@ use crate::commands::selection::SelectionArgs;
 use common::units::format_bytes;
 use flotilla_backup::{
     BackupPath, BackupView, ItemCount, PointTime, Selector, SelectorSet, SortedItems, compare_backups,
-    count_contents, find_backup_at, find_item, list_datasets, parse_point_time,
+    find_backup_at, find_item, list_datasets, parse_point_time, summarize_datasets,
 };
 use futures_util::{FutureExt, TryStreamExt};
 use key_files::KeyValueLineJson;
@@ -158,8 +158,7 @@ async fn open_view(
 
 async fn print_datasets(view: &BackupView, output: OutputFormat) -> Result<(), Failure> {
     let mut rows = Vec::new();
-    for dataset in list_datasets(view, &SelectorSet::default()).await.map_err(into_failure)? {
-        let ItemCount { items, bytes } = count_contents(view, &dataset).await.map_err(into_failure)?;
+    for (dataset, ItemCount { items, bytes }) in summarize_datasets(view).await.map_err(into_failure)? {
         let (kind, name) = (dataset.kind.name(), &dataset.source.dataset);
         match output {
             OutputFormat::Text => {

@@ -225,14 +225,14 @@ async fn losing_removals(node: String) -> String {
     .await
 }
 
-/// A proxy that holds requests starting with `line` until the test has passed the barrier twice; the first time is when such
-/// a request has arrived.
+/// A proxy that holds the first request starting with `line` until the test has passed the barrier twice; the first time is when
+/// that request has arrived.
 pub(super) async fn waiting(node: &str, line: &'static str, barrier: &Arc<Barrier>) -> String {
-    let barrier = barrier.clone();
+    let (barrier, has_held) = (barrier.clone(), Arc::new(AtomicBool::new(false)));
     in_front(node, move |stream, asked| {
-        let barrier = barrier.clone();
+        let (barrier, has_held) = (barrier.clone(), has_held.clone());
         async move {
-            if asked.starts_with(line) {
+            if asked.starts_with(line) && !has_held.swap(true, Ordering::Relaxed) {
                 barrier.wait().await;
                 barrier.wait().await;
             }

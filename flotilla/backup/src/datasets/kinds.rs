@@ -10,7 +10,7 @@ use std::rc::Rc;
 pub(super) const SPACE: &str = SpaceKind::NAME;
 pub(super) const REDIS_DATABASE: &str = "redis-db";
 pub(crate) const BUCKET: &str = "bucket";
-pub(super) const TOPIC: &str = "topic";
+pub(crate) const TOPIC: &str = "topic";
 
 /// Each kind once, though several services may declare it.
 pub(crate) fn dataset_kinds() -> Vec<Rc<dyn DatasetKind>> {

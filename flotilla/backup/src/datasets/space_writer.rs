@@ -1,7 +1,7 @@
 //! Applies the changes of one space in fenced transactions, so that a superseded run writes nothing.
 //!
 //! Clients go on meanwhile. Their plain writes may be overwritten, but a lock that one has taken since the comparison must stay. So
-//! each attempt looks at its keys again, and creates a key only if it is still absent.
+//! each attempt looks at its keys again, and writes them only if they have not changed since.
 
 use crate::kinds::new_restore_plans;
 use client::{Client, Transaction, Value, WritePrecondition};
@@ -24,6 +24,9 @@ const CONCURRENT_BATCHES_MAX: usize = 8;
 
 /// How often a single key is tried while clients change it. A larger batch is halved instead.
 const CONFLICTS_MAX: u32 = 20;
+
+/// A key that has changed this often, and had no lease each time, is overwritten. Otherwise a busy counter could never be restored.
+const HOT_KEY_CONFLICTS: u32 = 5;
 
 /// See the module.
 pub(super) struct SpaceWriter<'a> {
@@ -124,7 +127,7 @@ impl<'a> SpaceWriter<'a> {
     async fn write_batch(&self, batch: Vec<PendingKeyWrite>) -> Result<(), Error> {
         let mut pending = vec![(&batch[..], 0)];
         while let Some((writes, conflicts)) = pending.pop() {
-            if self.try_write(writes).await? {
+            if self.try_write(writes, conflicts).await? {
                 continue;
             }
             match writes {
@@ -138,8 +141,8 @@ impl<'a> SpaceWriter<'a> {
     }
 
     /// Returns false if a client has changed one of the keys meanwhile.
-    async fn try_write(&self, writes: &[PendingKeyWrite]) -> Result<bool, Error> {
-        let conditions = try_join_all(writes.iter().map(|write| self.read_condition(write))).await;
+    async fn try_write(&self, writes: &[PendingKeyWrite], conflicts: u32) -> Result<bool, Error> {
+        let conditions = try_join_all(writes.iter().map(|write| self.read_condition(write, conflicts))).await;
         let markers = self.plain.iter().flat_map(|plain| plain.change_markers);
         let mut transaction = markers.fold(self.keys.transaction(), |all, marker| all.put(marker, ""));
         for (write, condition) in writes.iter().zip(conditions.map_err(IntoError::into_error)?) {
@@ -156,21 +159,24 @@ impl<'a> SpaceWriter<'a> {
     async fn read_condition(
         &self,
         write: &PendingKeyWrite,
+        conflicts: u32,
     ) -> Result<Option<WritePrecondition>, client::Error> {
         let key = &write.change.name;
         let had_holder =
             write.record.as_ref().is_some_and(|record| matches!(record.expiry, Expiry::Lease(_)));
-        Ok(match (self.keys.key_lifetime(key).await?, self.plain.and_then(|plain| plain.is_held)) {
-            (None, _) => write.record.is_some().then_some(WritePrecondition::Absent),
-            (Some(lifetime), _) if had_holder || lifetime == KeyLifetime::Leased => None,
-            (Some(_), None) => Some(WritePrecondition::Any),
-            (Some(_), Some(is_held)) => {
-                let found = self.keys.get(key).await?;
-                found
-                    .as_ref()
-                    .is_none_or(|found| !is_held(key, &found.bytes))
-                    .then(|| Value::unchanged(found.as_ref()))
+        let is_held = self.plain.and_then(|plain| plain.is_held);
+        // The revision is read first, so that a lease which the second read misses fails the condition.
+        let unchanged = match self.keys.get(key).await? {
+            None => return Ok(write.record.is_some().then_some(WritePrecondition::Absent)),
+            Some(found) if had_holder || is_held.is_some_and(|is_held| is_held(key, &found.bytes)) => {
+                return Ok(None);
             }
+            Some(found) => Value::unchanged(Some(&found)),
+        };
+        Ok(match self.keys.key_lifetime(key).await? {
+            Some(KeyLifetime::Leased) => None,
+            Some(_) if is_held.is_none() && conflicts >= HOT_KEY_CONFLICTS => Some(WritePrecondition::Any),
+            _ => Some(unchanged),
         })
     }
 
@@ -224,4 +230,48 @@ fn contention_error(write: &PendingKeyWrite) -> Error {
         Code::Unavailable,
         format!("clients keep changing the key {}", write.change.name.escape_ascii()),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dataset_testing::{MemoryChanges, MemoryView, RecordingWriter};
+    use embedded_node::{EmbeddedNode, EmbeddedNodeOptions};
+    use service_host::RestoreGap;
+    use service_host::dataset::{ItemFilter, Selection};
+
+    /// A key that gains a lease between the read and the commit stays with its holder.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_new_lease_fails_the_condition() {
+        let service = service_catalog::all_services().into_iter().find(|it| it.name() == "etcd").unwrap();
+        let node = EmbeddedNode::start(service, EmbeddedNodeOptions::default()).await;
+        let (client, view, changes) =
+            (node.client.space("default"), MemoryView::default(), MemoryChanges::default());
+        let all = Selection { dataset: "default".to_owned(), items: ItemFilter::All };
+        let restore = DatasetRestore {
+            backup: &view,
+            cluster: &view,
+            client: &client,
+            level: proto::FormatLevel::KEY_LIFETIMES,
+            source: &all,
+            destination: &all,
+            replaces: true,
+            changes: &changes,
+        };
+        let target = RecordingWriter::new(&client, RestoreGap::default());
+        let writer = SpaceWriter::new(&restore, &target, None);
+        let change = ItemChange { name: b"k".to_vec(), wanted: None, current: None };
+        let write = PendingKeyWrite { change, record: None };
+        client.put("k", "plain").await.unwrap();
+        let condition = writer.read_condition(&write, 0).await.unwrap().unwrap();
+        assert_eq!(
+            writer.read_condition(&write, HOT_KEY_CONFLICTS).await.unwrap(),
+            Some(WritePrecondition::Any)
+        );
+
+        let lease = client.lease_near("k", Duration::from_secs(60)).await.unwrap();
+        client.transaction().put_leased("k", "held", lease.id()).commit().await.unwrap();
+        assert!(!client.transaction().when("k", condition).delete("k").commit().await.unwrap().held);
+        assert_eq!(writer.read_condition(&write, HOT_KEY_CONFLICTS).await.unwrap(), None);
+    }
 }

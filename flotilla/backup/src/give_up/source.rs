@@ -111,6 +111,24 @@ impl ShardSource {
         Ok(rules)
     }
 
+    /// The backup's keys and values under a `prefix` that has a hash tag, whether or not their shard is lost.
+    pub(super) async fn read_tagged_keys(
+        &self,
+        space: &str,
+        prefix: &str,
+        shard_count: u32,
+    ) -> Result<Vec<(Vec<u8>, Vec<u8>)>, Error> {
+        let shard = proto::shard_of(prefix.as_bytes(), shard_count);
+        let (shards, mut found) = (LostShards::new([shard].into_iter().collect(), shard_count), Vec::new());
+        self.for_each_key(&shards, |name, key, value| {
+            if name == space && key.starts_with(prefix.as_bytes()) {
+                found.push((key.to_vec(), value.to_vec()));
+            }
+        })
+        .await?;
+        Ok(found)
+    }
+
     /// The ends of the partitions that return in the `lost` shards.
     pub(super) async fn find_ends(
         &self,

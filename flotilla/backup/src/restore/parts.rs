@@ -14,6 +14,9 @@ mod plain_spaces;
 mod undo_hint;
 mod writer;
 
+pub(super) use undo_hint::describe_undo;
+
+use super::admin_fence::fence_admin_calls;
 use super::checkpoint::{PreRestoreState, RestoreCounter, RestoreOwnershipClaim, read_checkpoint};
 use super::options::{RestoreOptions, TREE_KIND};
 use super::origin::find_foreign_origin;
@@ -199,7 +202,8 @@ impl<'a> PartRestore<'a> {
         let origin = find_foreign_origin(&self.backup.chain()[0], &self.client, self.context).await?;
         let loses_data = totals.changed.items + totals.deleted.items > 0;
         if loses_data {
-            observer.note(&undo_hint::describe_undo(self.context, self.backup.manifest().taken_ms).await?);
+            let hint = describe_undo(self.context, self.backup.manifest().taken_ms).await?;
+            observer.note(hint.as_deref().unwrap_or(undo_hint::NO_POINT_NOTE));
         }
         let origin = origin.filter(|_| loses_data);
         if let Some(origin) = &origin {
@@ -257,7 +261,7 @@ impl<'a> PartRestore<'a> {
         }
     }
 
-    /// Calls of admin routes cannot be fenced, so a check of the ownership precedes each.
+    /// Changes of pauses cannot be fenced, so a check of the ownership precedes each.
     async fn apply(
         &self,
         comparison: &Comparison,
@@ -274,10 +278,10 @@ impl<'a> PartRestore<'a> {
         lifter.create_spaces(&spaces.destinations()).await?;
         retry_while_full(self.options.timeout, || spaces.raise_sequences(chain, client)).await?;
         self.apply_changes(comparison, run).await?;
-        spaces.delete_later_spaces((client, context), run).await?;
-        run.check_ownership().await?;
+        let fenced = fence_admin_calls(context, run);
+        spaces.delete_later_spaces(client, &fenced).await?;
         lifter.apply_backup_rules(&spaces.whole_destinations()).await?;
-        restore_rate_limits(context, &chain[0], &spaces.whole_destinations(), false).await?;
+        restore_rate_limits(&fenced, &chain[0], &spaces.whole_destinations(), false).await?;
         pauses.report_held().await?;
         run.check_ownership().await?;
         pauses.resume(&before.paused).await

@@ -3,7 +3,9 @@
 //! Nodes below level 5 cannot, so there the rules are lifted while it runs. They are recorded first and reinstated however the restore
 //! ends; after a kill, the next restore does so. Changes that others made to a space meanwhile are left alone.
 
+use super::admin_fence::fence_admin_calls;
 use super::checkpoint::{self, PreRestoreState, RestoreOwnershipClaim};
+use crate::automation::pauses::BACKUP_PRUNING;
 use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT};
 use crate::cluster::connector::{AdminCall, Context};
 use crate::cluster::space_list::fetch_latest_spaces;
@@ -39,12 +41,13 @@ impl SpaceRuleLifter {
         Self { admin, client, existing: there, before, run, settled: Vec::new() }
     }
 
-    /// Takes over the restore from any previous run.
+    /// Takes over the restore from any previous run, and fences all later changes of spaces.
     ///
     /// # Errors
     /// As [`RestoreOwnershipClaim::take_over_restore`].
     pub(super) async fn take_over_restore(&mut self) -> Result<RestoreOwnershipClaim, Error> {
         self.run.take_over_restore().await?;
+        self.admin.context = fence_admin_calls(&self.admin.context, &self.run);
         Ok(self.run.clone())
     }
 
@@ -99,15 +102,18 @@ impl SpaceRuleLifter {
     /// # Errors
     /// If the removal is not confirmed.
     pub(super) async fn remove_restore_space(&self) -> Result<(), Error> {
-        // The space may be that of a later restore.
+        // A run that was superseded before this step must not report success.
         self.run.check_ownership().await?;
         let removal = AdminCall::delete(format!("/v1/spaces/{}", checkpoint::SPACE));
         let Err(failure) = self.admin.fetch::<MapChangeResponseJson>(removal).await else {
             return Ok(());
         };
-        // The removal may have succeeded even if its reply was lost.
+        // The removal may have succeeded even if its reply was lost. A space with another id is a later restore's.
+        let own_id = find_space(&self.existing, checkpoint::SPACE).map(|space| space.id);
         match self.list_spaces().await {
-            Ok(there) if find_space(&there, checkpoint::SPACE).is_none() => Ok(()),
+            Ok(there) if find_space(&there, checkpoint::SPACE).is_none_or(|it| Some(it.id) != own_id) => {
+                Ok(())
+            }
             _ => Err(failure),
         }
     }
@@ -179,7 +185,8 @@ pub(super) async fn try_record_restore_start(
 pub(super) fn warn_of_unfinished_restore(context: &Context) {
     context.observer.warn(&format!(
         "no restore point or backup is taken while a restore is unfinished: if it cannot be resumed, run `flotilla space delete {} \
-         --yes`, and resume what `flotilla automation list` shows as paused",
+         --yes`. Old backups and points then pile up, so that you can still go back, until you run `flotilla automation resume \
+         {BACKUP_PRUNING}`; `flotilla automation list` shows what else is paused",
         checkpoint::SPACE
     ));
 }

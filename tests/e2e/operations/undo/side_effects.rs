@@ -23,7 +23,7 @@ async fn a_wrong_replace_can_be_undone() {
 
     cli.expect(0, &format!("restore-point record {late} --count 1")).await;
     cli.run(&format!("inspect-backup diff {bare} {late} --to latest")).await.expect(0, &["are not compared"]);
-    cli.run(&format!("{restore} --yes")).await.expect(0, &["To undo this restore", "late/point-"]);
+    cli.run(&format!("{restore} --yes")).await.expect(0, &["To undo this restore", "late/point-", ".pinned"]);
     api.get("/v1/files/photos/later").await.expect(404);
     assert!(!cli.text("topic list").await.contains("orders"));
     cli.expect(0, &format!("restore {late} --at latest --replace --yes")).await;
@@ -63,6 +63,37 @@ async fn a_deleted_application_returns() {
     assert_eq!(cli.text("kv get k --space app.shop").await.trim(), "old");
 }
 
+/// A late removal of the checkpoint outlasts other changes of the map, but spares the checkpoint of a later restore.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_late_run_removes_only_its_own_checkpoint() {
+    let cluster = Cluster::start(one_node()).await;
+    let (cli, backup) = (cluster.cli(), cluster.path("backup"));
+    run_all(&cluster, &format!("kv put k old; backup {backup}")).await;
+    let later_restore = "space delete flotilla-restore --yes; space create flotilla-restore";
+    for (meanwhile, stays) in [("space create other", false), (later_restore, true)] {
+        let barrier = Arc::new(Barrier::new(2));
+        let node = waiting(&cluster.seeds()[0], "DELETE /v1/spaces/", &barrier).await;
+        let (delayed, restore) = (Cli::new(&node), format!("restore {backup} --key k --into-existing"));
+        let (ended, ()) = tokio::join!(delayed.run(&restore), async {
+            in_time(barrier.wait()).await;
+            run_all(&cluster, meanwhile).await;
+            barrier.wait().await;
+        });
+        ended.expect(0, &[]);
+        assert_eq!(cli.text("space list").await.contains("flotilla-restore"), stays);
+    }
+}
+
+/// A backup's overview has a user's empty space, but not a service's.
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_spaces_of_services_are_not_listed() {
+    let cluster = Cluster::start(one_node()).await;
+    let (cli, backup) = (cluster.cli(), cluster.path("backup"));
+    run_all(&cluster, &format!("kv put k v; space create unused; space create chat; backup {backup}")).await;
+    let listed = cli.text(&format!("inspect-backup list {backup}")).await;
+    assert!(listed.contains("unused") && !listed.contains("chat"), "{listed}");
+}
+
 /// Others create persistent topics during the restore of a key. If that fails, it says how restore points continue.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unfinished_part_does_not_stop_publishers() {
@@ -76,6 +107,9 @@ async fn an_unfinished_part_does_not_stop_publishers() {
         run_all(&cluster, "pubsub create bills; pub bills first; space delete flotilla-restore --yes").await;
         barrier.wait().await;
     });
-    failed.expect(1, &["no restore point or backup is taken", "space delete flotilla-restore"]);
+    failed.expect(
+        1,
+        &["no restore point or backup is taken", "space delete flotilla-restore", "resume backup-pruning"],
+    );
     cli.expect(0, &format!("restore-point record {} --count 1", cluster.path("points"))).await;
 }

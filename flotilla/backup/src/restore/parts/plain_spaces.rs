@@ -1,7 +1,7 @@
 //! What belongs to a space beside its keys: its existence, its rules and its sequences.
 
 use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT};
-use crate::cluster::connector::{AdminCall, AdminOptions, Context};
+use crate::cluster::connector::{AdminCall, Context};
 use crate::datasets::cluster_view::ClusterView;
 use crate::datasets::compare::Comparison;
 use crate::datasets::expansion::DatasetPair;
@@ -9,7 +9,6 @@ use crate::datasets::space_kind::SpaceKind;
 use crate::datasets::space_roles::SpaceRole;
 use crate::error::Error;
 use crate::format::manifest::{BackupManifest, StoredBackup};
-use crate::restore::checkpoint::RestoreOwnershipClaim;
 use crate::restore::sequences::raise_placed_sequences;
 use client::{Client, Range};
 use kvserver::service::SpaceJson;
@@ -71,20 +70,11 @@ impl<'a> PlainSpaceChanges<'a> {
         .await
     }
 
-    /// Deletes the later spaces, whose keys are gone by now.
-    pub(super) async fn delete_later_spaces(
-        &self,
-        (client, context): (&Client, &Context),
-        run: &RestoreOwnershipClaim,
-    ) -> Result<(), Error> {
+    /// Deletes the later spaces, whose keys are gone by now. `context` must be fenced.
+    pub(super) async fn delete_later_spaces(&self, client: &Client, context: &Context) -> Result<(), Error> {
         for name in &self.later {
-            // The end of a restore changes the epoch, so a run that sleeps past that deletes nothing.
-            let epoch = AdminClient::new(context, DEFAULT_TIMEOUT).fetch_latest_epoch().await?;
-            run.check_ownership().await?;
             if client.space(name).scan(Range::default()).collect(1).await?.is_empty() {
-                let options =
-                    AdminOptions { nodes: None, timeout: DEFAULT_TIMEOUT, expected_epoch: Some(epoch) };
-                AdminClient::with_options(context, options)
+                AdminClient::new(context, DEFAULT_TIMEOUT)
                     .send(&AdminCall::delete(format!("/v1/spaces/{name}")))
                     .await?;
             } else {

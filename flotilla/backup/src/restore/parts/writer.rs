@@ -6,6 +6,7 @@ use crate::cluster::space_list::fetch_latest_spaces;
 use crate::datasets::backup_view::BackupView;
 use crate::error::Error;
 use crate::observer::Progress;
+use crate::restore::admin_fence::fence_admin_calls;
 use crate::restore::blob_copy::BlobCopier;
 use crate::restore::checkpoint::RestoreOwnershipClaim;
 use crate::restore::spaces::create_space;
@@ -48,8 +49,8 @@ impl<'a> PartWriter<'a> {
         if !existing.contains(name) {
             let rules = self.backup.manifest().spaces.iter().find(|space| space.name == source);
             let space = SpaceJson { name: name.to_owned(), ..rules.cloned().unwrap_or_default() };
-            self.run.check_ownership().await?;
-            create_space(&AdminClient::new(self.context, DEFAULT_TIMEOUT), &space).await?;
+            let fenced = fence_admin_calls(self.context, self.run);
+            create_space(&AdminClient::new(&fenced, DEFAULT_TIMEOUT), &space).await?;
             existing.insert(space.name);
         }
         Ok(())

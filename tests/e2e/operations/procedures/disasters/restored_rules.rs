@@ -60,7 +60,12 @@ async fn recreated_shards_delete_and_skip_nothing() {
     let first = cli.run(&format!("group give-up {} --from {backup} --yes", lost[0])).await;
     first.expect(
         1,
-        &[&all, "topic-retention: kept (retention.ms=1)", "the group shipping of the topic orders"],
+        &[
+            &all,
+            "cannot refill topics and files",
+            "topic-retention: kept (retention.ms=1)",
+            "the group shipping of the topic orders",
+        ],
     );
     api.retry("POST /v1/topics/orders/records", "new").await;
     cli.expect(0, &format!("{all} --from {backup} --yes")).await;
