@@ -87,6 +87,8 @@ impl<'a> SpaceWriter<'a> {
         changes: &mut DataStream<'_, ItemChange>,
         overflow: &mut Option<PendingKeyWrite>,
     ) -> Result<Vec<PendingKeyWrite>, Error> {
+        // Half of the cluster's limit is left for the markers and the encoding.
+        let bytes_max = BATCH_BYTES_MAX.min(self.keys.cached_cluster().limits.batch_bytes_max / 2);
         let mut batch = Vec::from_iter(overflow.take());
         let mut bytes = batch.first().map_or(0, PendingKeyWrite::transaction_bytes);
         while let Some(change) = changes.try_next().await? {
@@ -96,7 +98,7 @@ impl<'a> SpaceWriter<'a> {
             }
             let write = PendingKeyWrite { record: self.read_wanted(&change).await?, change };
             bytes += write.transaction_bytes();
-            if batch.len() == BATCH_KEYS_MAX || (bytes > BATCH_BYTES_MAX && !batch.is_empty()) {
+            if batch.len() == BATCH_KEYS_MAX || (bytes > bytes_max && !batch.is_empty()) {
                 *overflow = Some(write);
                 break;
             }

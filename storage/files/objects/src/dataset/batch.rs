@@ -13,9 +13,9 @@ use tokio::sync::Mutex;
 const BATCH_OPERATIONS_MAX: usize = 1_000;
 const BATCH_BYTES_MAX: usize = 512 << 10;
 
-/// A change of one file takes no further version beyond these. They leave room for the largest record.
+/// A change of one file takes no further version beyond these.
 pub(super) const STEP_VERSIONS_MAX: usize = 200;
-pub(super) const STEP_BYTES_MAX: usize = 64 << 10;
+const STEP_BYTES_MAX: usize = 64 << 10;
 
 /// An atomic change of one file.
 #[derive(Default)]
@@ -41,8 +41,8 @@ struct QueuedWrite {
 }
 
 impl FileWrite {
-    pub(super) fn is_full(&self) -> bool {
-        self.values.len() >= STEP_VERSIONS_MAX || self.bytes() >= STEP_BYTES_MAX
+    pub(super) fn is_full(&self, bytes_max: usize) -> bool {
+        self.values.len() >= STEP_VERSIONS_MAX || self.bytes() >= bytes_max
     }
 
     fn bytes(&self) -> usize {
@@ -55,6 +55,16 @@ impl<'a> WriteBatcher<'a> {
     pub(super) fn new(bucket: &'a BucketRestore<'a>) -> Self {
         let blob_records = BlobRecordClient::new(&bucket.client);
         Self { bucket, blob_records, queue: RefCell::default(), commit_lock: Mutex::new(()) }
+    }
+
+    /// The size at which a change of one file takes no further version.
+    pub(super) fn step_bytes_max(&self) -> usize {
+        STEP_BYTES_MAX.min(self.batch_bytes_max() / 2)
+    }
+
+    /// Half of the cluster's limit is left for the records of released blobs, and the encoding.
+    fn batch_bytes_max(&self) -> usize {
+        BATCH_BYTES_MAX.min(self.bucket.client.cached_cluster().limits.batch_bytes_max / 2)
     }
 
     /// Returns whether the conditions of `write` held.
@@ -74,10 +84,11 @@ impl<'a> WriteBatcher<'a> {
     fn take_batch(&self) -> Vec<Rc<QueuedWrite>> {
         let (mut queue, mut operations, mut bytes) = (self.queue.borrow_mut(), 0, 0);
         assert!(!queue.is_empty(), "callers are cancelled together, so a write without a result is queued");
+        let bytes_max = self.batch_bytes_max();
         let fitting = queue.iter().map(|queued| &queued.write).take_while(|write| {
             operations += write.conditions.len() + write.values.len() + 1;
             bytes += write.bytes();
-            operations <= BATCH_OPERATIONS_MAX && bytes <= BATCH_BYTES_MAX
+            operations <= BATCH_OPERATIONS_MAX && bytes <= bytes_max
         });
         let count = fitting.count().max(1);
         queue.drain(..count).collect()

@@ -6,7 +6,7 @@
 //!
 //! Each transaction leaves a valid history, and depends only on what the cluster has then. So another run can continue anywhere.
 
-use super::batch::{FileWrite, STEP_BYTES_MAX, STEP_VERSIONS_MAX, WriteBatcher};
+use super::batch::{FileWrite, STEP_VERSIONS_MAX, WriteBatcher};
 use super::file_edit::{FileEdit, remove_version};
 use super::items::{LatestRecords, comparable_version, item_path};
 use crate::commit::{Backoff, Stored};
@@ -113,8 +113,8 @@ impl FileRestoreJob<'_> {
 
     /// Removes the versions that the backup lacks, and leaves the removal of the latest to `edit`. Returns false after a conflict.
     async fn remove_extra_versions(&self, edit: &mut FileEdit<'_>) -> Result<bool, Error> {
-        let range =
-            Range { page_bytes: STEP_BYTES_MAX as u32, ..Range::prefix(keys::history(&self.destination)) };
+        let bytes_max = self.files.batcher.step_bytes_max();
+        let range = Range { page_bytes: bytes_max as u32, ..Range::prefix(keys::history(&self.destination)) };
         let (mut scan, mut latest, mut removals) =
             (self.files.client.scan(range), None, FileWrite::default());
         while let Some(page) = scan.next_page().await? {
@@ -133,7 +133,7 @@ impl FileRestoreJob<'_> {
                 // The version is noncurrent only as long as a newer one exists.
                 removals.conditions.insert(latest_key, latest_guard);
                 remove_version(&mut removals, &version);
-                if removals.is_full()
+                if removals.is_full(bytes_max)
                     && !self.files.batcher.commit(&self.destination, std::mem::take(&mut removals)).await?
                 {
                     return Ok(false);
@@ -230,12 +230,15 @@ impl FileRestoreJob<'_> {
         let mut entries = self.files.restore.backup.scan(SPACE, &keys::history(source));
         let (mut versions, mut bytes) = (Vec::<VersionRecord>::new(), 0);
         while let Some(entry) = entries.try_next().await? {
-            if versions.len() >= STEP_VERSIONS_MAX || bytes >= STEP_BYTES_MAX {
+            let size = self.destination.key().len() + entry.key.len() + entry.value.len();
+            if versions.len() >= STEP_VERSIONS_MAX
+                || (bytes > 0 && bytes + size > self.files.batcher.step_bytes_max())
+            {
                 self.insert_versions(&std::mem::take(&mut versions)).await?;
                 bytes = 0;
             }
             versions.push(record::decode(&entry.value)?);
-            bytes += self.destination.key().len() + entry.value.len();
+            bytes += size;
         }
         self.insert_versions(&versions).await
     }

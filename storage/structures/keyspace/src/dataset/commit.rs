@@ -11,6 +11,14 @@ use tokio::time::{Instant, sleep};
 const RETRY_TIME: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
+/// The size of a transaction of several records, which may all be in one shard.
+const COMMIT_BYTES_MAX: usize = 1 << 20;
+
+/// That size in this cluster. Half of its limit is left for conditions and the encoding.
+pub(super) fn commit_bytes_max(target: &RestoreTarget) -> usize {
+    COMMIT_BYTES_MAX.min(target.client.cached_cluster().limits.batch_bytes_max / 2)
+}
+
 /// Repeats a write while it is refused for a reason that may pass.
 pub(super) async fn retry_write<T, F: Future<Output = Result<T, client::Error>>>(
     write: impl Fn() -> F,

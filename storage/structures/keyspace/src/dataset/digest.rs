@@ -13,6 +13,9 @@ use proto::Error;
 use service_host::dataset::{Expiry, Item};
 use sha2::{Digest, Sha256};
 
+/// Ends the summary of a key that lacks records.
+pub(super) const INCOMPLETE_SUFFIX: &str = ", incomplete";
+
 /// Reads a value to its end. `None` for a hash whose fields have all expired.
 pub(super) async fn describe_key(name: Vec<u8>, value: &mut ValueReader<'_>) -> Result<Option<Item>, Error> {
     let (mut digest, mut summary) = (ValueDigest::default(), type_name(&value.head).to_owned());
@@ -36,7 +39,7 @@ pub(super) async fn describe_key(name: Vec<u8>, value: &mut ValueReader<'_>) -> 
         }
     }
     if !value.is_complete() {
-        summary.push_str(", incomplete");
+        summary.push_str(INCOMPLETE_SUFFIX);
         digest.add(summary.as_bytes());
     }
     let expiry = match value.head.expires_at_ms {

@@ -1,6 +1,7 @@
 //! Turns a backup's value into the changes of a [`TxnView`], in portions of bounded size. It writes nothing to the cluster.
 
 use super::database::RedisDatabase;
+use super::digest::INCOMPLETE_SUFFIX;
 use super::key_reader::KeyReader;
 use super::value_reader::{CollectionRecord, ValueReader};
 use crate::consumer_groups::shift_record_times;
@@ -15,10 +16,7 @@ use crate::view::{CollectionHandle, TxnView};
 use futures_util::TryStreamExt;
 use proto::{Code, Error, FormatLevel};
 use service_host::RestoreGap;
-use service_host::dataset::{DatasetRestore, ItemClass};
-
-/// A portion ends with the record that exceeds this size.
-const PORTION_BYTES: usize = 512 << 10;
+use service_host::dataset::{DatasetRestore, Item, ItemClass};
 
 /// One value on its way to the key `name`.
 pub(super) struct KeyCopy<'a> {
@@ -50,12 +48,16 @@ impl<'a> KeyCopy<'a> {
         Self { name, source, collection, gap }
     }
 
-    /// Adds records to a view without changes. Returns whether it is full, so that more may follow.
-    pub(super) async fn copy_portion(&mut self, view: &mut TxnView<'_>) -> Result<bool, Error> {
+    /// Adds records to a view without changes, until they exceed `bytes_max`. Returns whether more may follow.
+    pub(super) async fn copy_portion(
+        &mut self,
+        view: &mut TxnView<'_>,
+        bytes_max: usize,
+    ) -> Result<bool, Error> {
         let Some(collection) = &mut self.collection else { return Ok(false) };
         while let Some(record) = self.source.next_record().await? {
             put_record(view, collection, record, self.gap).map_err(refusal)?;
-            if view.written_bytes > PORTION_BYTES || view.work_counters().changes >= CHUNK_CHANGES_MAX {
+            if view.written_bytes > bytes_max || view.work_counters().changes >= CHUNK_CHANGES_MAX {
                 return Ok(true);
             }
         }
@@ -64,6 +66,9 @@ impl<'a> KeyCopy<'a> {
 
     /// Adds the changes that give the key its value.
     pub(super) fn finish(&self, view: &mut TxnView<'_>) -> Result<(), Error> {
+        if !self.source.is_complete() {
+            return Err(incomplete_key_error(self.name));
+        }
         let head = &self.source.head;
         let finished = match &head.value {
             StringOrCollection::Text(text) => view.import_string(self.name, text.clone(), head.expires_at_ms),
@@ -97,13 +102,14 @@ fn put_record(
     Ok(())
 }
 
-/// Refuses the keys that the cluster cannot store.
+/// Refuses the keys that the backup has only in part, or that the cluster cannot store.
 pub(super) async fn check_keys(restore: &DatasetRestore<'_>, source: &RedisDatabase) -> Result<(), Error> {
     let (keys, mut changes) =
         (KeyReader::open(restore.backup, source).await?, restore.changes.read_changes());
     let value_bytes_max = restore.client.cached_cluster().limits.value_bytes_max;
     while let Some(change) = changes.try_next().await? {
         let Some(wanted) = change.wanted.filter(|item| item.class == ItemClass::Contents) else { continue };
+        require_complete(&wanted)?;
         let refuse =
             |why: &str| Err(Error::new(Code::BadRequest, format!("{why}: {}", wanted.name.escape_ascii())));
         if change.name.len() > KEY_BYTES_MAX {
@@ -118,6 +124,16 @@ pub(super) async fn check_keys(restore: &DatasetRestore<'_>, source: &RedisDatab
         }
     }
     Ok(())
+}
+
+pub(super) fn require_complete(key: &Item) -> Result<(), Error> {
+    if key.summary.ends_with(INCOMPLETE_SUFFIX) { Err(incomplete_key_error(&key.name)) } else { Ok(()) }
+}
+
+fn incomplete_key_error(name: &[u8]) -> Error {
+    let advice = "use another backup, or select other keys with --prefix or --key";
+    let name = name.escape_ascii();
+    Error::new(Code::BadRequest, format!("the backup has only a part of the Redis key {name}: {advice}"))
 }
 
 async fn needs_large_layouts(mut reader: ValueReader<'_>, value_bytes_max: usize) -> Result<bool, Error> {

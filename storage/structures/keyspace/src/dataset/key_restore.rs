@@ -4,7 +4,7 @@
 //! learn of a new head as of any other node's write, which fails a `WATCH` and wakes blocked clients.
 
 use super::announcer::RestoreAnnouncer;
-use super::commit::{commit_fenced, retry_write};
+use super::commit::{commit_bytes_max, commit_fenced, retry_write};
 use super::database::RedisDatabase;
 use super::key_copy::{KeyCopy, refusal};
 use super::key_reader::KeyReader;
@@ -32,9 +32,6 @@ const BATCH_KEYS_MAX: usize = 2 * CHUNK_CHANGES_MAX;
 const BATCH_BYTES: u64 = 2 << 20;
 const CONCURRENT_BATCHES_MAX: usize = 4;
 
-/// The size of a transaction of several keys, which may all be in one shard.
-const COMMIT_BYTES_MAX: usize = 1 << 20;
-
 pub(super) async fn restore_keys(
     restore: &DatasetRestore<'_>,
     writer: &dyn DatasetWriter,
@@ -53,6 +50,7 @@ pub(super) async fn restore_keys(
         store: RedisStore::for_space(client, &destination.space)
             .with_expiry_grace([events.selects(EventClass::Expired); DATABASES as usize]),
         level: restore.level,
+        commit_bytes_max: commit_bytes_max(writer.target()),
         policy: settings.policy(destination.number()),
         announcer: RestoreAnnouncer::new(writer, destination, events),
     };
@@ -91,6 +89,7 @@ struct KeyRestore<'a> {
     /// The destination is its database 0.
     store: RedisStore,
     level: FormatLevel,
+    commit_bytes_max: usize,
     policy: EvictionPolicy,
     announcer: RestoreAnnouncer<'a>,
 }
@@ -106,13 +105,17 @@ struct PendingKeys<'c> {
 
 impl PendingKeys<'_> {
     /// Only a node's own services may send a transaction of more than 1,024 actions.
-    fn has_room_for(&self, key: &Self) -> bool {
-        self.bytes + key.bytes <= COMMIT_BYTES_MAX
-            && self.writes.len() + key.writes.len() <= CHUNK_CHANGES_MAX
+    fn has_room_for(&self, key: &Self, bytes_max: usize) -> bool {
+        self.bytes + key.bytes <= bytes_max && self.writes.len() + key.writes.len() <= CHUNK_CHANGES_MAX
     }
 }
 
 impl KeyRestore<'_> {
+    /// A collection's last portion shares its commit with the head and the markers.
+    fn portion_bytes(&self) -> usize {
+        self.commit_bytes_max / 2
+    }
+
     async fn restore_batch(&self, batch: Vec<ItemChange>) -> Result<(), Error> {
         let places = batch.iter().flat_map(|change| self.destination.head_keys(&change.name));
         let (reads, mut heads) =
@@ -125,7 +128,7 @@ impl KeyRestore<'_> {
         view.settings.policies[0] = self.policy;
         for change in &batch {
             let key = self.prepare_key(&mut view, change).await?;
-            if !pending.has_room_for(&key) {
+            if !pending.has_room_for(&key, self.commit_bytes_max) {
                 self.commit_keys(std::mem::take(&mut pending), time).await?;
             }
             pending.changes.extend(key.changes);
@@ -150,17 +153,9 @@ impl KeyRestore<'_> {
             Some(wanted) => {
                 let source = self.backup.require_key(&wanted.name).await?;
                 let mut copy = KeyCopy::begin(view, &change.name, source, &self.writer.target().gap);
-                match copy.copy_portion(view).await? {
+                match copy.copy_portion(view, self.portion_bytes()).await? {
                     true => self.restore_large(view, &mut copy).await?,
                     false => copy.finish(view)?,
-                }
-                if !copy.source.is_complete() {
-                    view.take_changes();
-                    let name = wanted.name.escape_ascii();
-                    self.writer.warn(&format!(
-                        "a Redis key is not restored, because the backup has only a part of it: {name}"
-                    ));
-                    return Ok(PendingKeys::default());
                 }
                 self.announcer.notice(change, Some(&copy.source.head))
             }
@@ -175,11 +170,7 @@ impl KeyRestore<'_> {
             copy.collection.iter().map(|collection| collection.item_prefix()).collect_set();
         let ahead = Prewrite { store: &self.store, prefixes: &prefixes, time: view.time() };
         let result = self.write_ahead_and_commit(&ahead, view, copy).await;
-        let has_failed = match &result {
-            Ok(()) => !copy.source.is_complete(),
-            Err(error) => error.outcome == FailureOutcome::None,
-        };
-        if has_failed {
+        if result.as_ref().is_err_and(|error| error.outcome == FailureOutcome::None) {
             ahead.abandon().await;
         }
         result
@@ -194,13 +185,10 @@ impl KeyRestore<'_> {
         retry_write(|| ahead.write_markers()).await?;
         loop {
             let portion = view.take_changes();
-            retry_write(|| ahead.write_chunks(&portion)).await?;
-            if !copy.copy_portion(view).await? {
+            retry_write(|| ahead.write_chunks(&portion, self.commit_bytes_max)).await?;
+            if !copy.copy_portion(view, self.portion_bytes()).await? {
                 break;
             }
-        }
-        if !copy.source.is_complete() {
-            return Ok(());
         }
         copy.finish(view)?;
         let writes = view.take_changes();

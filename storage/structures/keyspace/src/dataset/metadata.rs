@@ -1,6 +1,6 @@
 //! A dataset's metadata: the item `settings`, unless they are the defaults, and `functions/NAME` for each library.
 
-use super::commit::commit_fenced;
+use super::commit::{commit_bytes_max, commit_fenced};
 use super::database::{DatabaseScope, RedisDatabase};
 use super::key_copy::refusal;
 use crate::events::EventFlags;
@@ -10,7 +10,7 @@ use crate::functions::catalog::{
 };
 use crate::read_cache::{ReadCache, StoreKey};
 use crate::settings::{KeyspaceSettings, SETTINGS_KEY};
-use crate::size::{CHUNK_CHANGES_MAX, TAG_BYTES_MAX, change_size};
+use crate::size::{CHUNK_CHANGES_MAX, change_size};
 use crate::view::{PendingWrite, TxnView};
 use bytes::Bytes;
 use client::{Client, ClusterTime, Value, WritePrecondition};
@@ -68,10 +68,11 @@ pub(super) async fn list_metadata(view: &dyn DataView, database: &RedisDatabase)
         items.push(item(SETTINGS_ITEM.to_vec(), &settings.to_json_line(), &[]));
     }
     for (library, functions) in read_libraries(view, database).await? {
-        if let Some(source) = view.get(&database.space, &library_key(library.as_bytes())).await? {
-            let functions = serde_json::to_vec(&functions).expect("names and flags encode");
-            items.push(item([LIBRARY_ITEM_PREFIX, library.as_bytes()].concat(), &source.value, &functions));
-        }
+        // An interrupted restore may have deleted the source, and the next must still remove the library from the catalog.
+        let source = view.get(&database.space, &library_key(library.as_bytes())).await?;
+        let source = source.map(|record| record.value).unwrap_or_default();
+        let functions = serde_json::to_vec(&functions).expect("names and flags encode");
+        items.push(item([LIBRARY_ITEM_PREFIX, library.as_bytes()].concat(), &source, &functions));
     }
     Ok(items)
 }
@@ -84,7 +85,9 @@ pub(super) async fn read_metadata(
     let Some(library) = name.strip_prefix(LIBRARY_ITEM_PREFIX) else {
         return Ok(DatasetSettings::read(view, database).await?.to_json_line());
     };
-    let missing = || Error::new(Code::NotFound, format!("no such library: {}", library.escape_ascii()));
+    let missing = || {
+        Error::new(Code::NotFound, format!("the code of a library is missing: {}", library.escape_ascii()))
+    };
     Ok(view.get(&database.space, &library_key(library)).await?.ok_or_else(missing)?.value)
 }
 
@@ -181,30 +184,42 @@ impl<'a> MetadataRestore<'a> {
             })
             .await?;
         }
-        if let Some((mut writes, unchanged)) = self.libraries {
+        if let Some((writes, unchanged)) = self.libraries {
             writer.ensure_space(&self.destination.space, &self.source.space).await?;
             let begin =
                 || target.client.space(&self.destination.space).transaction().when(CATALOG_KEY, unchanged);
-            // Sources that do not fit into one commit go before the catalog, which sorts first.
-            while (writes.len() > CHUNK_CHANGES_MAX
-                || writes.iter().map(change_size).sum::<usize>() > TAG_BYTES_MAX)
-                && let Some((at, source)) =
-                    writes.iter().skip(1).find_map(|(at, it)| Some((at.clone(), it.value.clone()?)))
-            {
-                commit_fenced(target, &|| begin().put(&at.1, &source)).await?;
-                writes.remove(&at);
+            for batch in split_library_writes(writes, commit_bytes_max(target)) {
+                let build = || {
+                    batch.iter().fold(begin(), |transaction, ((_, key), write)| match &write.value {
+                        Some(value) => transaction.put(key, value),
+                        None => transaction.delete(key),
+                    })
+                };
+                commit_fenced(target, &build).await?;
             }
-            let build = || {
-                writes.iter().fold(begin(), |transaction, ((_, key), write)| match &write.value {
-                    Some(value) => transaction.put(key, value),
-                    None => transaction.delete(key),
-                })
-            };
-            commit_fenced(target, &build).await?;
         }
         self.changes.iter().for_each(|change| writer.count_applied(change));
         Ok(())
     }
+}
+
+/// Divides the writes among transactions. The catalog, which sorts first, is in the last.
+pub(super) fn split_library_writes(
+    writes: BTreeMap<StoreKey, PendingWrite>,
+    bytes_max: usize,
+) -> Vec<Vec<(StoreKey, PendingWrite)>> {
+    let (mut batches, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for (at, write) in writes.into_iter().rev() {
+        let size = change_size((&at, &write));
+        if batch.len() == CHUNK_CHANGES_MAX || (!batch.is_empty() && bytes + size > bytes_max) {
+            batches.push(std::mem::take(&mut batch));
+            bytes = 0;
+        }
+        batch.push((at, write));
+        bytes += size;
+    }
+    batches.push(batch);
+    batches
 }
 
 async fn read_libraries(

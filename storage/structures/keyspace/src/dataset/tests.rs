@@ -1,7 +1,9 @@
 use super::RedisDatasetKind;
-use super::key_copy::KeyCopy;
+use super::key_copy::{KeyCopy, require_complete};
 use super::key_reader::KeyReader;
+use super::metadata::split_library_writes;
 use crate::fake_store::FakeStore;
+use crate::functions::catalog::{CATALOG_KEY, library_key};
 use crate::gc_marker::decode_marker_entry;
 use crate::head::KeyHeadRecord;
 use crate::key_layout::{KeyLayout, encode_head_key};
@@ -9,7 +11,7 @@ use crate::placeholder::Placeholder;
 use crate::read_cache::{ReadCache, ReadRequest};
 use crate::receipts::record::{PopReceipt, RECEIPT_PREFIX};
 use crate::reply::Reply;
-use crate::view::{TxnView, item_key_prefix};
+use crate::view::{PendingWrite, TxnView, item_key_prefix};
 use client::ClusterTime;
 use dataset_testing::{MemoryView, list_sorted};
 use futures_util::TryStreamExt;
@@ -70,7 +72,7 @@ async fn restore(backup: &MemoryView, (from, to): (&str, &str), store: &mut Fake
     let mut view = TxnView::new(&heads, ClusterTime::from_exact_ms(time_ms));
     let mut copy = KeyCopy::begin(&mut view, to.as_bytes(), source, &gap);
     let before = list(&snapshot(store, time_ms), "0").await;
-    while copy.copy_portion(&mut view).await.unwrap() {
+    while copy.copy_portion(&mut view, 512 << 10).await.unwrap() {
         apply(store, &mut view);
         assert_eq!(list(&snapshot(store, time_ms), "0").await, before);
     }
@@ -174,12 +176,15 @@ async fn a_legacy_head_is_replaced() {
     assert_eq!(print(&snapshot(&store, NOW_MS), &name).await, "old");
 }
 
-/// A collection that lacks items says so.
+/// A collection that lacks items says so, and is refused.
 #[tokio::test]
 async fn an_incomplete_key_is_marked() {
     let mut store = store_after("sadd k a b");
+    require_complete(&list(&snapshot(&store, NOW_MS), "0").await[0]).unwrap();
     Arc::make_mut(&mut store.0).pop_last();
-    assert_eq!(list(&snapshot(&store, NOW_MS), "0").await[0].summary, "set of 1 member, incomplete");
+    let key = list(&snapshot(&store, NOW_MS), "0").await.remove(0);
+    assert_eq!(key.summary, "set of 1 member, incomplete");
+    assert!(require_complete(&key).unwrap_err().message.contains("only a part of the Redis key k"));
 }
 
 /// What all databases share belongs to none of them.
@@ -194,4 +199,23 @@ async fn shared_metadata_is_a_dataset_of_its_own() {
         let listed = Vec::from_iter(list(&view, dataset).await.into_iter().map(|item| item.name));
         assert_eq!(listed.join(&b' '), names.as_bytes());
     }
+}
+
+/// Deletions of many libraries stay within a transaction's limits. The catalog goes last, and until then they are listed.
+#[tokio::test]
+async fn many_libraries_are_deleted_in_steps() {
+    for (bytes_max, longest) in [(1 << 20, 1_000), (3_000, 100)] {
+        let sources = (1_000..3_500_u32).map(|number| library_key(number.to_string().as_bytes()));
+        let keys = sources.chain([CATALOG_KEY.to_vec()]);
+        let writes = keys.map(|key| ((0, key), PendingWrite { value: None, expires_at_ms: 0 }));
+        let batches = split_library_writes(writes.collect(), bytes_max);
+        assert_eq!(batches.iter().map(Vec::len).max(), Some(longest));
+        assert_eq!(
+            batches.iter().flatten().position(|((_, key), _)| key.as_slice() == CATALOG_KEY),
+            Some(2_500)
+        );
+    }
+    let mut view = MemoryView::default();
+    view.insert("redis", CATALOG_KEY, r#"{"libraries":{"cart":[]}}"#);
+    assert_eq!(list(&view, "shared").await[0].name, b"functions/cart");
 }

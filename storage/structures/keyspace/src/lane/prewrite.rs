@@ -31,7 +31,7 @@ impl Prewrite<'_> {
         changes: &BTreeMap<StoreKey, PendingWrite>,
     ) -> Result<(), Error> {
         self.write_markers().await?;
-        self.write_chunks(changes).await
+        self.write_chunks(changes, TAG_BYTES_MAX).await
     }
 
     /// Call it once: a marker that is written again counts as claimed.
@@ -39,14 +39,18 @@ impl Prewrite<'_> {
         self.put_markers(self.new_transaction(), &mut 0, self.due_ms()).commit().await.map(drop)
     }
 
-    /// Writes records whose markers exist.
-    pub(crate) async fn write_chunks(&self, changes: &BTreeMap<StoreKey, PendingWrite>) -> Result<(), Error> {
+    /// Writes records whose markers exist. Only a transaction of one record exceeds `bytes_max`.
+    pub(crate) async fn write_chunks(
+        &self,
+        changes: &BTreeMap<StoreKey, PendingWrite>,
+        bytes_max: usize,
+    ) -> Result<(), Error> {
         let (mut writing, mut db, mut count, mut bytes) = (self.new_transaction(), 0, 0, 0);
         for change in changes {
             if !is_in_collections(self.prefixes, change.0) {
                 continue;
             }
-            if count == CHUNK_CHANGES_MAX || (count > 0 && bytes + change_size(change) > TAG_BYTES_MAX) {
+            if count == CHUNK_CHANGES_MAX || (count > 0 && bytes + change_size(change) > bytes_max) {
                 writing.commit().await?;
                 (writing, db, count, bytes) = (self.new_transaction(), 0, 0, 0);
             }

@@ -18,11 +18,16 @@ use service_recipes::to_json;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The size at which a transaction takes no more keys. The store allows 1.5 MiB.
-pub(super) const BATCH_BYTES_MAX: usize = 512 << 10;
+/// The size at which a transaction takes no more keys.
+const BATCH_BYTES_MAX: usize = 512 << 10;
 
 /// Producers that get their ids this long after the heads are written may still have begun their sequences in the old topic.
 const SWITCH_MARGIN_MS: u64 = 60_000;
+
+/// [`BATCH_BYTES_MAX`] in this cluster. Half of its limit is left for the topic's own record, conditions and the encoding.
+pub(super) fn batch_bytes_max(writer: &dyn DatasetWriter) -> usize {
+    BATCH_BYTES_MAX.min(writer.target().client.cached_cluster().limits.batch_bytes_max / 2)
+}
 
 /// Commits a transaction whose conditions only another command can break.
 pub(super) async fn commit_fenced(writer: &dyn DatasetWriter, transaction: Transaction) -> Result<(), Error> {
@@ -152,7 +157,7 @@ impl TopicCopier<'_> {
         ttl: Option<Duration>,
     ) -> Result<(), Error> {
         let bytes = key.len() + value.len();
-        if pending.puts.len() == BATCH_KEYS || pending.bytes + bytes > BATCH_BYTES_MAX {
+        if pending.puts.len() == BATCH_KEYS || pending.bytes + bytes > batch_bytes_max(self.writer) {
             self.flush(pending).await?;
         }
         pending.bytes += bytes;

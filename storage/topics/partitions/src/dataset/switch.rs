@@ -1,6 +1,6 @@
 //! The writes of a topic's restore, in their order. Every one is fenced against a run that has taken over.
 
-use super::copy::{BATCH_BYTES_MAX, TopicCopier, commit_fenced};
+use super::copy::{TopicCopier, batch_bytes_max, commit_fenced};
 use super::groups::plan_groups;
 use super::stored_topic::{Attachments, view_topic};
 use super::strategy::{TopicComparison, compare_topics, newer_records_refusal};
@@ -257,7 +257,7 @@ impl TopicRestorer<'_> {
                 .iter()
                 .map(|step| step.key.len() + step.value.as_ref().map_or(0, |value| value.len()))
                 .sum::<usize>();
-            if count > 0 && (count + steps.len() > STEPS_MAX || bytes > BATCH_BYTES_MAX) {
+            if count > 0 && (count + steps.len() > STEPS_MAX || bytes > batch_bytes_max(self.writer)) {
                 planned.push_front((subject, steps));
                 break;
             }
