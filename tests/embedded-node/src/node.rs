@@ -130,6 +130,13 @@ impl EmbeddedNode {
         self.http("GET /v1/services/metrics", "").await.1
     }
 
+    /// Sets the room for the pending changes of each replica's copies, as the memory monitor of a real node does. Returns how many
+    /// replicas have exceeded their previous room.
+    pub fn renew_copy_room(&self, bytes: u64) -> usize {
+        let inspector = self.node.watch();
+        inspector.replicas().iter().filter(|replica| inspector.renew_copy_room(replica.group, bytes)).count()
+    }
+
     /// Changes only what the service is told: the node keeps its quorum.
     pub fn set_cut_off(&self, is_cut_off: bool) {
         self.is_cut_off.send_replace(is_cut_off);

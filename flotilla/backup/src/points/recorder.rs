@@ -15,6 +15,7 @@ mod node_tests;
 pub(crate) mod options;
 #[cfg(test)]
 mod tests;
+mod throttle;
 mod writer;
 
 use super::compactor::BackgroundCompactor;
@@ -23,8 +24,9 @@ use crate::cluster::connector::Context;
 use crate::error::Error;
 use attempt::PointRecorder;
 use futures_util::future::LocalBoxFuture;
-use options::{RecorderEvent, RecorderOptions};
+use options::{RecordedPoint, RecorderEvent, RecorderOptions};
 use std::time::Duration;
+use throttle::FailedCopyThrottle;
 use tokio::time::{Instant, sleep, timeout};
 
 /// The wait after a failure. It doubles up to the interval.
@@ -63,9 +65,10 @@ async fn record_at_intervals(
     let (context, options) = (recorder.context, recorder.options);
     let (mut compactor, mut count, mut delay) = (None::<BackgroundCompactor>, 0_u64, Duration::ZERO);
     let (mut retry_delay, mut failing_since) = (FIRST_RETRY_DELAY, None::<Instant>);
+    let mut throttle = FailedCopyThrottle::default();
     while options.count.is_none_or(|wanted| count < wanted) {
         sleep(delay).await;
-        let attempt = options.run_while_room(Box::pin(async { Ok(recorder.record_point().await) })).await;
+        let attempt = attempt_point(recorder, &mut throttle).await;
         // Pruning may have been paused for a restore, which fails every point; and a full disk needs the removals.
         if let Some(compactor) = compactor.as_ref().filter(|_| !matches!(attempt, Ok(Ok(_)))) {
             compactor.wake(may_prune(context).await, recorder.client.clone());
@@ -101,6 +104,24 @@ async fn record_at_intervals(
         }
     }
     Ok(compactor)
+}
+
+/// The outer error is a shortage on the node's disk, which has interrupted the attempt.
+async fn attempt_point(
+    recorder: &mut PointRecorder<'_>,
+    throttle: &mut FailedCopyThrottle,
+) -> Result<Result<RecordedPoint, Error>, Error> {
+    if let Some(refusal) = throttle.refusal() {
+        return Ok(Err(refusal));
+    }
+    let options = recorder.options;
+    let attempt = options.run_while_room(Box::pin(async { Ok(recorder.record_point().await) })).await;
+    match (&attempt, recorder.copy_began_at.take()) {
+        (Ok(Ok(_)), _) => *throttle = FailedCopyThrottle::default(),
+        (Ok(Err(error)) | Err(error), Some(began_at)) => throttle.record_failure(began_at.elapsed(), error),
+        (_, None) => {}
+    }
+    attempt
 }
 
 /// Points go on without a controller, but none is removed then.

@@ -40,6 +40,8 @@ pub(super) struct PointRecorder<'a> {
     pub(super) folder: PointFolder,
     /// That of the last attempt which reached the cluster.
     pub(super) client: Option<Client>,
+    /// When an attempt began to copy from the cluster. The caller takes it afterwards.
+    pub(super) copy_began_at: Option<Instant>,
     cluster_id: Option<String>,
     copies: Vec<GroupCopyDownload>,
     writer: PointWriter,
@@ -63,6 +65,7 @@ impl<'a> PointRecorder<'a> {
             options,
             folder,
             client: None,
+            copy_began_at: None,
             cluster_id,
             copies: Vec::new(),
             writer: PointWriter::default(),
@@ -161,6 +164,7 @@ impl<'a> PointRecorder<'a> {
         if !self.copies.is_empty() {
             pace.limit_rests_to(self.options.interval / 2);
         }
+        self.copy_began_at = Some(Instant::now());
         let (moment, pause) = self.take_snapshot(source, base_ms, &mut pace).await?;
         self.unstored_snapshots += 1;
         let mut copied = ClusterSnapshot {

@@ -174,3 +174,41 @@ async fn a_new_recorder_first_removes_leftovers() {
     PointRecorder::open(&context, &options).await.unwrap();
     assert!(!draft.exists());
 }
+
+/// During an outage, ever-new keys are remembered only until the replica's room is used up or, with ample memory, until the recorder
+/// releases its copies. Writes go on, and the next point has them all.
+#[tokio::test(flavor = "multi_thread")]
+async fn pending_changes_are_dropped_at_their_bound() {
+    for is_limited in [true, false] {
+        let folder = tempfile::tempdir().unwrap();
+        let [place, away] = ["points", "away"].map(|name| folder.path().join(name));
+        let (node, context, options) = start_node(&place).await;
+        let mut recorder = PointRecorder::open(&context, &options).await.unwrap();
+        recorder.record_point().await.unwrap();
+        fs::rename(&place, &away).unwrap();
+        fs::write(&place, "in the way").unwrap();
+
+        let keys = node.client.space("default");
+        let names = Vec::from_iter((0..60).map(|number| format!("{{shard}}{number:01000}")));
+        node.renew_copy_room(if is_limited { 16 << 10 } else { u64::MAX });
+        keys.delete("first").await.unwrap();
+        for name in &names[..30] {
+            keys.put(name.clone(), "v").await.unwrap();
+        }
+        assert!(recorder.record_point().await.is_err());
+        if !is_limited {
+            recorder.release_copies().await;
+        }
+        assert_eq!(node.renew_copy_room(16 << 10), usize::from(is_limited));
+        for name in &names[30..] {
+            keys.put(name.clone(), "v").await.unwrap();
+        }
+        assert_eq!(node.renew_copy_room(u64::MAX), 0, "a copy still remembers changes");
+
+        fs::remove_file(&place).unwrap();
+        fs::rename(&away, &place).unwrap();
+        let point = recorder.record_point().await.unwrap();
+        assert!(point.is_resync && point.manifest.since.is_some());
+        assert!(keys_of(&point) == names);
+    }
+}
