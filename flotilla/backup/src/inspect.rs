@@ -23,8 +23,10 @@ pub async fn summarize_datasets(view: &BackupView) -> Result<Vec<(DatasetPair, I
     let (roles, mut listed) = (SpaceRoles::new(dataset_kinds()), Vec::new());
     for dataset in list_datasets(view, &SelectorSet::default()).await? {
         let count = count_contents(view, &dataset).await?;
-        let is_internal = dataset.kind.name() == SpaceKind::NAME
-            && !matches!(roles.role_of(&dataset.source.dataset), SpaceRole::User);
+        let (kind, name) = (dataset.kind.name(), dataset.source.dataset.as_str());
+        // A service with its own kind, such as chat, gives the kind and its one dataset the name of its space.
+        let is_internal =
+            [SpaceKind::NAME, name].contains(&kind) && !matches!(roles.role_of(name), SpaceRole::User);
         if count.items > 0 || !is_internal {
             listed.push((dataset, count));
         }
