@@ -4,6 +4,7 @@ mod consistency;
 mod console;
 mod files;
 mod keys;
+mod limits;
 mod redis;
 mod released_backups;
 mod schedule;

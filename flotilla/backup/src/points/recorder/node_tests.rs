@@ -193,7 +193,7 @@ async fn pending_changes_are_dropped_at_their_bound() {
         node.renew_copy_room(if is_limited { 16 << 10 } else { u64::MAX });
         keys.delete("first").await.unwrap();
         for name in &names[..30] {
-            keys.put(name.clone(), "v").await.unwrap();
+            keys.put(name, "v").await.unwrap();
         }
         assert!(recorder.record_point().await.is_err());
         if !is_limited {
@@ -201,7 +201,7 @@ async fn pending_changes_are_dropped_at_their_bound() {
         }
         assert_eq!(node.renew_copy_room(16 << 10), usize::from(is_limited));
         for name in &names[30..] {
-            keys.put(name.clone(), "v").await.unwrap();
+            keys.put(name, "v").await.unwrap();
         }
         assert_eq!(node.renew_copy_room(u64::MAX), 0, "a copy still remembers changes");
 
