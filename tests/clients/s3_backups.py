@@ -5,6 +5,7 @@ Usage: s3_backups.py FLOTILLA WEED
 
 import json
 import os
+import select
 import signal
 import subprocess
 import sys
@@ -22,6 +23,7 @@ SECRET = "the-stores-secret"
 CONTENT = os.urandom(9 << 20)
 # flotilla retries a request to the store for a minute.
 OUTAGE_TIMEOUT_S = 240
+IS_FULL = os.environ.get("FLOTILLA_FULL_ROUNDS") == "1"
 
 
 class Store:
@@ -247,7 +249,10 @@ def check_schedule(old, new):
 
 
 def check_points(old, new, store):
-    """Encrypted points continue after the store has hung for longer than the recorder retries. Each one restores."""
+    """Encrypted points continue after the store was down. Each one restores.
+
+    With FLOTILLA_FULL_ROUNDS=1, the store hangs instead, for longer than the recorder retries.
+    """
     folder, passphrase = "s3://backups/points", {"FLOTILLA_BACKUP_PASSPHRASE": "open sesame"}
     reader = passphrase | {"AWS_ACCESS_KEY_ID": "reader"}
 
@@ -266,6 +271,13 @@ def check_points(old, new, store):
     def last_error():
         return old.json("restore-point", "schedule")["last_error"]
 
+    early_log = bytearray()
+
+    def is_retrying():
+        if select.select([recorder.stderr], [], [], 0)[0]:
+            early_log.extend(os.read(recorder.stderr.fileno(), 1 << 16))
+        return b"failed and is retried" in early_log
+
     old.run("kv", "put", "phase", "before")
     recorder = old.start("restore-point", "record", folder, "--every=2s", **passphrase)
     next_point()
@@ -274,17 +286,25 @@ def check_points(old, new, store):
     old.run("file", "put", "receipt", "docs/receipt")
     before = next_point()
 
-    store.process.send_signal(signal.SIGSTOP)
-    wait_for("the recorder reports the outage", last_error, timeout_s=OUTAGE_TIMEOUT_S, interval_s=1)
+    if IS_FULL:
+        store.process.send_signal(signal.SIGSTOP)
+        wait_for("the recorder reports the outage", last_error, timeout_s=OUTAGE_TIMEOUT_S, interval_s=1)
+    else:
+        store.process.stop()
+        wait_for("the recorder notices the outage", is_retrying)
     old.run("file", "delete", "docs/receipt")
     old.run("file", "put", "receipt", "docs/later")
     old.run("kv", "put", "phase", "after")
     changed_ms = time.time() * 1000
-    store.process.send_signal(signal.SIGCONT)
+    if IS_FULL:
+        store.process.send_signal(signal.SIGCONT)
+    else:
+        store.process.restart()
     wait_for("the store takes objects", store.try_first_write)
     after = next_point()
     recorder.send_signal(signal.SIGINT)
     _, log = recorder.communicate(timeout=OUTAGE_TIMEOUT_S)
+    log = early_log.decode() + log
     assert recorder.returncode == 130 and SECRET not in log and "X-Amz-Signature" not in log, log
 
     assert [point["is_full"] for point in points()].count(True) == 1
