@@ -167,6 +167,19 @@ impl CopyTracker {
         bytes
     }
 
+    pub(super) fn continuous_copy_bytes(&self) -> usize {
+        self.lock_shard_copies()
+            .values()
+            .filter(|copy| copy.is_continuous)
+            .map(IncrementalCopyState::allocated_bytes)
+            .sum()
+    }
+
+    pub(super) fn abort_continuous_copies(&self) {
+        self.lock_shard_copies().retain(|_, copy| !copy.is_continuous);
+        self.room.lock().unwrap_or_else(PoisonError::into_inner).was_exceeded = true;
+    }
+
     /// Returns whether the previous room was exceeded.
     pub(super) fn renew_room(&self, bytes: usize) -> bool {
         let mut room = self.room.lock().unwrap_or_else(PoisonError::into_inner);

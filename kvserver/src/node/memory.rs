@@ -201,6 +201,7 @@ impl MemoryLimitEnforcer {
         self.host.set_value_memory_budget(sample.value_bytes_max());
         self.requests.fit_into(sample.request_room_bytes());
         self.requests.set_refuses_clients(sample.refuses_clients());
+        self.evict_continuous_copies(&sample);
         self.limit_copies(&sample);
         intake.set_free_memory(kernel.free_bytes());
         // raftstore deducts the snapshots in transfer itself.
@@ -218,6 +219,18 @@ impl MemoryLimitEnforcer {
             false => intake.resume(ScarceResourceKind::Memory),
         }
         poll_interval(if are_opened { sample.room_bytes() } else { 0 })
+    }
+
+    /// Aborts those of the replica that has the most changes, before they make the node refuse new data.
+    fn evict_continuous_copies(&self, sample: &MemorySample) {
+        let replicas = self.replicas.all();
+        let pending =
+            Vec::from_iter(replicas.iter().map(|it| it.group.read_stale(KvMachine::continuous_copy_bytes)));
+        if sample.evicts_continuous_copies(pending.iter().sum())
+            && let Some((largest, _)) = replicas.iter().zip(pending).max_by_key(|(_, bytes)| *bytes)
+        {
+            largest.group.read_stale(KvMachine::abort_continuous_copies);
+        }
     }
 
     /// Divides the room for pending changes among the replicas, and reports those that have exceeded theirs.

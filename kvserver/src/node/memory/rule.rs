@@ -119,6 +119,12 @@ impl MemorySample {
         (room / replicas).max((self.margin() / replicas).saturating_sub(pending_bytes))
     }
 
+    /// Whether the changes that wait for a restore point must give way to new data. They count as unevictable, and grow for as long as
+    /// the destination is down. They keep the margin, so that a full node is not copied anew for each point.
+    pub(super) fn evicts_continuous_copies(&self, pending_bytes: u64) -> bool {
+        self.is_low(false) && pending_bytes > self.room_bytes().max(self.margin())
+    }
+
     /// What ends a refusal, by the share or by the brake, whichever is nearer.
     pub(super) fn describe_threshold(&self) -> String {
         if self.bytes_until_brake() < self.unused_share_bytes() {
@@ -259,6 +265,20 @@ mod tests {
             sample.copy_room_bytes(pending << 20, replicas) >> 20
         });
         assert_eq!(rooms, [28, 14, 3, 0]);
+    }
+
+    /// Changes that wait for a restore point go before the node is full, with or without a configured limit. A few may stay.
+    #[test]
+    fn continuous_copies_give_way_to_new_data() {
+        for source in [LimitSource::Setting, LimitSource::Machine] {
+            let usage = MemoryLimitUsage { source, limit: 256 << 20, taken: 0 };
+            let empty = MemorySample { smallest: usage, kernel: usage, ..sample(256, 0, 0, 0) };
+            let evicts = [(60_u64, 70_u64), (10, 70), (10, 8), (0, 1)].map(|(room, pending)| {
+                MemorySample { unevictable_bytes: empty.share_bytes() - (room << 20), ..empty }
+                    .evicts_continuous_copies(pending << 20)
+            });
+            assert_eq!(evicts, [false, true, false, false]);
+        }
     }
 
     /// A refusal names the threshold that ends it.

@@ -395,6 +395,20 @@ fn a_continuous_copy_is_aborted_first() {
     assert!(machine.backup_next(COPY, 1).is_err() && machine.backup_next(other, 1).is_ok());
 }
 
+/// The memory monitor frees the recorder's pending changes, and no other copy.
+#[test]
+fn evicting_a_continuous_copy_frees_its_changes() {
+    let (mut cluster, other) = (RecordedCluster::new(5), ShardCopyId(2));
+    while cluster.fetch_chunks(300) {}
+    (0..300).for_each(|_| cluster.groups.write());
+    let machine = &cluster.groups.machines[0];
+    machine.backup_begin(other).unwrap();
+    assert!(machine.continuous_copy_bytes() > 1_000);
+    machine.abort_continuous_copies();
+    assert_eq!((machine.continuous_copy_bytes(), machine.renew_copy_room(0)), (0, true));
+    assert!(machine.backup_next(COPY, 1).is_err() && machine.backup_next(other, 1).is_ok());
+}
+
 /// A chunk that is gone when a point reads it, as after a lapsed hold, marks each point as damaged until its owner is deleted.
 #[tokio::test]
 async fn a_point_never_hides_a_missing_chunk() {
