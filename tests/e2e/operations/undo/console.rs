@@ -1,6 +1,6 @@
 //! The console's preview of a restore.
 
-use crate::support::cluster::ClusterExt;
+use crate::support::ClusterExt;
 use crate::support::{SecuredCluster, Shell, certify, configure_tls, one_node, until, until_some};
 use client::Credentials;
 use serde_json::json;
