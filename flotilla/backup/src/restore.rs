@@ -261,6 +261,8 @@ async fn load_in_bulk(
         restore.spaces = None;
         return Err(full);
     }
+    let fenced = admin_fence::fence_admin_calls(context, &run);
+    let pauses = pauses.with_context(&fenced);
     pauses.pause(&contents.rules.names(), &review).await?;
     context.observer.note(&contents.rules.describe(pauses.is_supported));
     raise_floors(options, &chain[0], &mut contents, (&client, context)).await?;
@@ -285,7 +287,6 @@ async fn load_in_bulk(
     }
     // All trees share the limits of their space.
     if options.trees().is_empty() {
-        let fenced = admin_fence::fence_admin_calls(context, &run);
         rate_limits::restore_rate_limits(&fenced, &chain[0], &wanted, selection.is_none()).await?;
         spaces.apply_backup_rules(&wanted).await?;
     }

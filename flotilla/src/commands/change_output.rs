@@ -10,7 +10,7 @@ use key_files::KeyValueLineJson;
 use serde_json::{Value, json};
 use service_cli::Failure;
 use service_cli::output::{OutputFormat, write_line};
-use service_host::backup_reader::{PreviewedChanges, PreviewedItem, RestorePreview};
+use service_host::backup_reader::{PreviewedChanges, PreviewedItem, RestoreChangeSummary};
 use service_host::dataset::{ChangeList, Expiry, Item, ItemChange, ItemClass};
 
 /// A summary has this many created items, and as many changed and deleted ones.
@@ -30,7 +30,7 @@ pub(crate) async fn print_changes(comparison: &Comparison, output: OutputFormat)
 }
 
 /// The totals and the first changes, for the console.
-pub(crate) async fn summarize_changes(comparison: &Comparison) -> Result<RestorePreview, Failure> {
+pub(crate) async fn summarize_changes(comparison: &Comparison) -> Result<RestoreChangeSummary, Failure> {
     let totals = comparison.totals();
     let [mut created, mut changed, mut deleted] = [totals.created, totals.changed, totals.deleted]
         .map(|count| PreviewedChanges { items: count.items, bytes: count.bytes, first: Vec::new() });
@@ -47,12 +47,12 @@ pub(crate) async fn summarize_changes(comparison: &Comparison) -> Result<Restore
             }
         }
     }
-    Ok(RestorePreview {
+    Ok(RestoreChangeSummary {
         created,
         changed,
         deleted,
         unchanged_items: totals.unchanged.items,
-        ..RestorePreview::default()
+        ..RestoreChangeSummary::default()
     })
 }
 

@@ -1,7 +1,7 @@
 //! Keeps a run that has slept past the end of its restore from changing the controller's map.
 //!
 //! Each change expects an epoch that was read before the run last proved its ownership. The end of a restore removes a space, which
-//! raises the epoch. A takeover alone does not, but the successor makes the same changes. The route of pauses takes no epoch.
+//! raises the epoch. A takeover alone does not, but the successor makes the same changes.
 
 use super::checkpoint::{RestoreOwnershipClaim, superseded_error};
 use crate::cluster::connector::{AdminCall, AdminOptions, AdminReply, Connector, Context};
@@ -33,7 +33,7 @@ impl FencedConnector {
             self.require_ownership().await?;
             let fenced = AdminOptions { expected_epoch: Some(epoch), ..options.clone() };
             let refusal = match self.inner.send(&fenced, call).await {
-                Err(refusal @ Error::Failed(_)) => refusal,
+                Err(refusal @ (Error::Failed(_) | Error::Invalid(_))) => refusal,
                 result => return result,
             };
             match self.inner.fetch_latest_epoch(options).await {

@@ -62,8 +62,6 @@ pub(super) async fn resume_automations(
     if resumes_tokens {
         activate_tokens(client).await?;
     }
-    // The pauses may be those of a later restore.
-    run.check_ownership().await?;
     pauses.resume(&names).await?;
     Ok(resumes_tokens)
 }

@@ -7,7 +7,7 @@ use crate::commands::change_output::summarize_changes;
 use crate::commands::restore::RestoreArgs;
 use service_cli::Failure;
 use service_cli::output::write_line;
-use service_host::backup_reader::RestorePreview;
+use service_host::backup_reader::RestoreChangeSummary;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct PreviewArgs {
@@ -23,7 +23,7 @@ pub(super) async fn run(args: &PreviewArgs) -> Result<(), Failure> {
         terminate_with_parent()?;
     }
     let report = args.restore.compare_with_cluster().await?;
-    let preview = RestorePreview {
+    let preview = RestoreChangeSummary {
         folder: report.folder.display().to_string(),
         taken_ms: report.manifest.taken_ms,
         ..summarize_changes(&report.comparison).await?

@@ -12,7 +12,9 @@ use kvserver::NodeApi;
 use proto::NodeId;
 use serde::Deserialize;
 use service_cli::escape::shell_quote;
-use service_host::backup_reader::{BackupReader, RestorePointSummary, RestorePreview, RestorePreviewRequest};
+use service_host::backup_reader::{
+    BackupReader, RestoreChangeSummary, RestorePointSummary, RestorePreviewRequest,
+};
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -87,7 +89,7 @@ impl BackupReader for ChildBackupReader {
         &'a self,
         request: &'a RestorePreviewRequest,
         token: Option<&'a str>,
-    ) -> BoxFuture<'a, Result<RestorePreview, String>> {
+    ) -> BoxFuture<'a, Result<RestoreChangeSummary, String>> {
         Box::pin(async move {
             let mut command = self.build_command("preview").await?;
             let passphrase_file = &self.launcher.settings.passphrase_file;
@@ -101,9 +103,9 @@ impl BackupReader for ChildBackupReader {
                 output = self.previews.run_child(command) => output?,
                 Err(why) = disk => return Err(why),
             };
-            let preview: RestorePreview = output.parse_json()?;
+            let preview: RestoreChangeSummary = output.parse_json()?;
             let command = format_restore_command(&preview.folder, request, passphrase_file);
-            Ok(RestorePreview { command, messages: output.stderr, ..preview })
+            Ok(RestoreChangeSummary { command, messages: output.stderr, ..preview })
         })
     }
 }

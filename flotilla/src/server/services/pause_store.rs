@@ -2,7 +2,7 @@
 
 use futures_util::future::BoxFuture;
 use kvserver::NodeApi;
-use proto::{Code, Error, FormatLevel};
+use proto::{Code, Epoch, Error, FormatLevel};
 use service_host::{AutomationPause, PauseReason, PauseStore};
 use shardctrler::{ClusterChange, ExecuteError, PauseReason as StoredReason};
 use std::sync::Arc;
@@ -27,14 +27,17 @@ impl PauseStore for ControllerPauseStore {
 
     fn change(
         &self,
+        expected_epoch: Option<Epoch>,
         add: Vec<AutomationPause>,
         remove: Vec<AutomationPause>,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<(), Error>> {
         let [add, remove] = [add, remove].map(|pauses| Vec::from_iter(pauses.into_iter().map(into_stored)));
         Box::pin(async move {
-            let changed =
-                self.0.change_cluster(None, ClusterChange::ChangePauses { add, remove }, deadline).await;
+            let changed = self
+                .0
+                .change_cluster(expected_epoch, ClusterChange::ChangePauses { add, remove }, deadline)
+                .await;
             changed.map(drop).map_err(|error| match &error {
                 ExecuteError::Refused(_) => Error::new(Code::BadRequest, error.to_string()),
                 ExecuteError::Unreached(_) => Error::new(Code::Unavailable, error.to_string()),

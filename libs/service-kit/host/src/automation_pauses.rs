@@ -6,7 +6,7 @@
 use crate::automation::Automation;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use proto::{Code, Error, FormatLevel};
+use proto::{Code, Epoch, Error, FormatLevel};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -33,9 +33,10 @@ pub trait PauseStore: Send + Sync + 'static {
     /// Brings the copy up to date; false if it could not.
     fn refresh(&self, deadline: Instant) -> BoxFuture<'_, bool>;
 
-    /// Adds and removes pauses in one step, which can be repeated.
+    /// Adds and removes pauses in one step, which can be repeated. It is refused unless the map is at `expected_epoch`.
     fn change(
         &self,
+        expected_epoch: Option<Epoch>,
         add: Vec<AutomationPause>,
         remove: Vec<AutomationPause>,
         deadline: Instant,
@@ -147,6 +148,7 @@ impl AutomationPauses {
 
     pub(crate) async fn change(
         &self,
+        expected_epoch: Option<Epoch>,
         add: Vec<AutomationPause>,
         remove: Vec<AutomationPause>,
         deadline: Instant,
@@ -154,7 +156,7 @@ impl AutomationPauses {
         let unsupported =
             || Error::new(Code::BadRequest, format!("pauses need format {}", FormatLevel::GUARDED_RESTORES));
         let store = self.store.as_ref().ok_or_else(unsupported)?;
-        store.change(add, remove, deadline).await
+        store.change(expected_epoch, add, remove, deadline).await
     }
 
     /// Completes once [`is_paused`](Self::is_paused) is as wanted.

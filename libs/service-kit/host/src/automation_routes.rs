@@ -6,10 +6,12 @@ use crate::host::Host;
 use crate::routes::Routes;
 use access::{Caller, PermissionTarget};
 use axum::extract::{Query, State};
+use axum::http::header::{HeaderMap, IF_MATCH};
 use axum::response::NoContent;
 use axum::{Extension, Json};
 use common::task::join_all;
 use http_routes::Problem;
+use proto::Epoch;
 use proto::Right::{Admin, Read};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -25,7 +27,7 @@ pub(crate) fn automation_routes() -> Routes {
         .open()
         .route("POST /pauses", Admin, change, "changePauses", "Pause and resume automations")
         .extend_route_doc(|doc| {
-            doc.with_details("Only `flotilla automation resume` activates restored tokens.")
+            doc.with_details("Only `flotilla automation resume` activates restored tokens. With `If-Match: \"7\"`, the change is refused unless the map is at epoch 7.")
         })
 }
 
@@ -79,14 +81,25 @@ async fn list(
 async fn change(
     State(host): State<Host>,
     Query(query): Query<PauseChangeQuery>,
+    headers: HeaderMap,
     JsonBody(PauseChange { add, remove }): JsonBody<PauseChange>,
 ) -> Result<NoContent, Problem> {
-    host.automation_pauses().change(add, remove, deadline(query.timeout)).await?;
+    host.automation_pauses()
+        .change(parse_expected_epoch(&headers)?, add, remove, deadline(query.timeout))
+        .await?;
     // The change is committed, so nothing below may fail the request.
     let mut others = host.nodes().await.unwrap_or_else(|_| host.client().cached_cluster().nodes.clone());
     others.retain(|node| node.id != host.node());
     join_all(others.into_iter().map(|node| request_refresh(&host, node))).await;
     Ok(NoContent)
+}
+
+fn parse_expected_epoch(headers: &HeaderMap) -> Result<Option<Epoch>, Problem> {
+    let Some(tag) = headers.get(IF_MATCH) else { return Ok(None) };
+    match tag.to_str().ok().and_then(|tag| tag.trim_matches('"').parse().ok()) {
+        Some(epoch) => Ok(Some(Epoch(epoch))),
+        None => Err(Problem::bad_request("if-match must be an epoch of the map, as \"7\"")),
+    }
 }
 
 async fn request_refresh(host: &Host, node: client::TopologyNode) {

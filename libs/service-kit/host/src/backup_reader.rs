@@ -16,7 +16,7 @@ pub trait BackupReader: Send + Sync {
         &'a self,
         request: &'a RestorePreviewRequest,
         token: Option<&'a str>,
-    ) -> BoxFuture<'a, Result<RestorePreview, String>>;
+    ) -> BoxFuture<'a, Result<RestoreChangeSummary, String>>;
 }
 
 /// A point of `flotilla restore-point list`.
@@ -57,7 +57,7 @@ impl RestorePreviewRequest {
 
 /// What a restore would do.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct RestorePreview {
+pub struct RestoreChangeSummary {
     /// The chosen point's folder.
     pub folder: String,
     /// Its time in milliseconds since 1970.

@@ -58,7 +58,9 @@ impl DataKind for KeyData {
         let unfinished = host.chunks().is_ok_and(|storage| storage.is_restoring()).then(|| {
             DataFinding::warning(
                 "a restore is unfinished, so data is partial and backups are refused",
-                "if the command has ended, run it again to resume, or abandon the restore",
+                // The command names keys and folders, which not every reader of findings may see.
+                "if the command has ended, run it again to resume, or abandon the restore; `flotilla kv get command --space \
+                 flotilla-restore` prints it",
             )
         });
         let paused = pause_findings(host.automation_pauses().list().pauses);

@@ -42,6 +42,7 @@ impl PauseStore for LaggingStore {
 
     fn change(
         &self,
+        _: Option<proto::Epoch>,
         _: Vec<AutomationPause>,
         _: Vec<AutomationPause>,
         _: Instant,

@@ -3,7 +3,7 @@
 use super::restore_form::RestoreForm;
 use crate::format::{format_bytes, format_count};
 use maud::{Markup, html};
-use service_host::backup_reader::{BackupReader, PreviewedChanges, RestorePreview};
+use service_host::backup_reader::{BackupReader, PreviewedChanges, RestoreChangeSummary};
 use service_host::html::{copyable, facts, format_time, render_table};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -27,14 +27,14 @@ async fn fetch_preview(
     reader: &dyn BackupReader,
     form: &RestoreForm<'_>,
     token: Option<&str>,
-) -> Result<RestorePreview, String> {
+) -> Result<RestoreChangeSummary, String> {
     let (request, seconds) = (form.to_request()?, PREVIEW_TIMEOUT.as_secs());
     timeout(PREVIEW_TIMEOUT, reader.preview_restore(&request, token)).await.map_err(|_| {
         format!("it was cancelled after {seconds} s: check the destination, select less, or run `flotilla restore --dry-run`")
     })?
 }
 
-fn render_preview(preview: &RestorePreview) -> Markup {
+fn render_preview(preview: &RestoreChangeSummary) -> Markup {
     let lists =
         [("To create", &preview.created), ("To change", &preview.changed), ("To delete", &preview.deleted)];
     let mut figures = vec![("Point", html! { (format_time(preview.taken_ms)) " UTC" })];

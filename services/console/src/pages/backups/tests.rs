@@ -4,7 +4,7 @@ use super::*;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use service_host::backup_reader::{
-    PreviewedItem, RestorePointSummary, RestorePreview, RestorePreviewRequest,
+    PreviewedItem, RestoreChangeSummary, RestorePointSummary, RestorePreviewRequest,
 };
 use std::future::{pending, ready};
 use std::time::Duration;
@@ -38,10 +38,10 @@ impl BackupReader for FakeReader {
         &'a self,
         request: &'a RestorePreviewRequest,
         _: Option<&'a str>,
-    ) -> BoxFuture<'a, Result<RestorePreview, String>> {
+    ) -> BoxFuture<'a, Result<RestoreChangeSummary, String>> {
         let text = request.to_flags().join(" ");
         let mut preview =
-            RestorePreview { command: text.clone(), messages: text.clone(), ..Default::default() };
+            RestoreChangeSummary { command: text.clone(), messages: text.clone(), ..Default::default() };
         preview.deleted.items = 8;
         preview.deleted.first.push(PreviewedItem { name: text, ..Default::default() });
         self.reply(preview)
