@@ -52,8 +52,10 @@ or --space flotilla-log restores only them. Persistent pub/sub topics also need 
 Logs and metrics come with them. They are added to the cluster's own, unless those have the same origin.
 
 A tree is replaced whole, and serves no client meanwhile. Its keys keep their revisions, and it continues above them.
-With --tree only that tree is restored, with its etcd users if the cluster has no record of them.
-It must be missing or empty, unless --into-existing is given.
+It loses its newer keys and its history, even with --into-existing.
+
+--tree loads only that tree, with its etcd users if the cluster has no record of them. It must be missing or empty. With
+--into-existing or --replace, --tree writes only the differences, and the tree keeps serving and keeps its history.
 
 The command lists the retention, lifecycle rules, schedules, jobs, alerts and tokens that return, and pauses them until it ends.
 With --paused they wait for `flotilla automation resume`, and so do rules that could delete the cluster's own data.
@@ -79,7 +81,7 @@ Exit codes:
 #[command(after_long_help = "Examples:
   flotilla restore backups/monday
   flotilla restore backups/monday --space billing --as billing-monday
-  flotilla restore backups/monday --tree etcd --into-existing
+  flotilla restore backups/monday --tree etcd --replace
   flotilla restore --at '10 minutes ago' --prefix carts/ --replace --dry-run
   flotilla restore --at '10 minutes ago' --app shop --replace")]
 pub(crate) struct RestoreArgs {
@@ -162,7 +164,7 @@ impl RestoreArgs {
         if !options.is_bulk_load() && (self.recovery_key.is_some() || options.tree_revisions_above.is_some())
         {
             let why = "--recovery-key, --revisions-above and --tree-revisions-above need a whole backup, whole spaces or whole \
-                       trees, without --replace";
+                       trees, without --replace, and --tree without --into-existing";
             return Err(Failure::Usage(why.to_owned()));
         }
         Ok(options)

@@ -13,8 +13,8 @@ use tree_restore::{RewindAction, RewindObserver, TreeRewind};
 pub(crate) struct RewindArgs {
     /// The tree
     name: String,
-    /// The revision whose contents return
-    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
+    /// The revision whose contents return, in decimal or as a zxid such as 0x1f
+    #[arg(long, value_name = "REVISION", value_parser = parse_revision)]
     to: u64,
     /// Only the keys with this prefix; for ZooKeeper, this path with its subtree
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
@@ -100,6 +100,12 @@ async fn confirm_rewind(rewind: &TreeRewind, args: &RewindArgs) -> Result<(), Fa
     }
 }
 
+fn parse_revision(text: &str) -> Result<u64, &'static str> {
+    let (digits, radix) = text.strip_prefix("0x").map_or((text, 10), |digits| (digits, 16));
+    let revision = u64::from_str_radix(digits, radix).ok().filter(|revision| *revision > 0);
+    revision.ok_or("expected a revision, such as 31 or 0x1f; `flotilla restore --at` takes a time")
+}
+
 fn to_failure(error: proto::Error) -> Failure {
     if error.code == proto::Code::NotFound {
         Failure::Missing(error.message)
@@ -145,5 +151,17 @@ impl RewindObserver for RewindTally {
                 .write_text_or_json(format!("{verb:6} {name}"), json!({"action": verb, "name": name}))
                 .err();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::parse_revision;
+
+    /// ZooKeeper's tools print zxids in hexadecimal.
+    #[test]
+    fn a_revision_is_decimal_or_hexadecimal() {
+        assert_eq!(["31", "0x1f", "0x1F"].map(parse_revision), [Ok(31); 3]);
+        assert!(["0", "0x0", "0x", "1f", "10m"].into_iter().all(|text| parse_revision(text).is_err()));
     }
 }

@@ -94,7 +94,8 @@ async fn one_tree_is_restored_alone() {
         let kept = other.put("k", "kept").await.expect("a put");
         cli.expect(1, &format!("restore {backup} --tree etcd")).await;
         cli.expect(1, &format!("restore {backup} --tree unknown")).await;
-        let summary = cli.text(&format!("restore {backup} --tree etcd --into-existing --yes")).await;
+        node.call("kv/deleterange", json!({"key": "k"})).await;
+        let summary = cli.text(&format!("restore {backup} --tree etcd")).await;
         assert!(summary.starts_with("3 keys"), "the root, one version and the users: {summary}");
         let users = node.call("auth/user/list", json!({})).await;
         assert_eq!(list(&users["users"]).len(), 1, "{users}");
@@ -107,8 +108,9 @@ async fn one_tree_is_restored_alone() {
     foreign
         .cluster
         .cli()
-        .text(&format!("restore {backup} --space flotilla-trees --into-existing --yes"))
-        .await;
+        .run(&format!("restore {backup} --space flotilla-trees --into-existing --yes"))
+        .await
+        .expect(0, &["replaced whole"]);
     assert!((last + 1..100_000_000_000_000).contains(&foreign_node.put("k", "new").await));
 }
 

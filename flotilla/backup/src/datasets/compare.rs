@@ -7,10 +7,11 @@ use crate::error::Error;
 use common::units::format_bytes;
 use futures_util::{TryStreamExt, stream};
 use serde::Serialize;
-use service_host::dataset::{ChangeList, DataStream, DataView, Item, ItemChange, ItemClass};
+use service_host::dataset::{ChangeList, DataStream, DataView, DatasetKind, Item, ItemChange, ItemClass};
 use std::cmp::Ordering;
 use std::fmt;
 use tokio::task::coop::consume_budget;
+use tree_restore::{EphemeralZnodes, TreeDatasetKind};
 
 /// What counts as a change.
 #[derive(Clone, Copy, Debug, Default)]
@@ -44,6 +45,7 @@ impl Comparison {
             totals.changed += counts.changed;
             totals.deleted += counts.deleted;
             totals.unchanged += counts.unchanged;
+            totals.skipped += counts.skipped;
         }
         totals
     }
@@ -57,6 +59,8 @@ pub struct DatasetChanges {
     pub counts: ChangeCounts,
     /// How many items the destination has, without metadata.
     pub current_contents: u64,
+    /// Names the skipped items.
+    pub(crate) warning: Option<String>,
     changes: RecordRun,
 }
 
@@ -77,6 +81,8 @@ pub struct ChangeCounts {
     pub deleted: ItemCount,
     /// They are equal in both views.
     pub unchanged: ItemCount,
+    /// They differ, but a live ephemeral znode prevents the change.
+    pub skipped: ItemCount,
 }
 
 impl ChangeCounts {
@@ -117,6 +123,9 @@ impl fmt::Display for ChangeCounts {
                 bytes => write!(f, "{} {verb} ({}), ", count.items, format_bytes(bytes))?,
             }
         }
+        if self.skipped.items > 0 {
+            write!(f, "{} skipped, ", self.skipped.items)?;
+        }
         write!(f, "{} unchanged", self.unchanged.items)
     }
 }
@@ -156,7 +165,16 @@ pub(crate) async fn compare_datasets(
         let rename = |item| pair.kind.rename_metadata(item, &pair.source, &pair.destination);
         let wanted =
             SortedItems::sort(Box::pin(pair.kind.list_items(wanted, &pair.source).map_ok(rename))).await?;
-        let current = SortedItems::sort(pair.kind.list_items(current, &pair.destination)).await?;
+        let mut ephemerals = match options.is_restore && pair.kind.name() == TreeDatasetKind.name() {
+            true => Some(EphemeralZnodes::find_above(current, &pair.destination).await?),
+            false => None,
+        };
+        let note_item = |item: &Item| ephemerals.iter_mut().for_each(|it| it.note_item(item));
+        let current = SortedItems::sort(Box::pin(
+            pair.kind.list_items(current, &pair.destination).inspect_ok(note_item),
+        ))
+        .await?;
+        let current = (current, ephemerals.unwrap_or_default());
         datasets.push(join_listings(pair, views, wanted, current, options, &mut file).await?);
     }
     Ok(Comparison { datasets })
@@ -167,7 +185,7 @@ async fn join_listings(
     pair: DatasetPair,
     (wanted_view, current_view): (&dyn DataView, &dyn DataView),
     mut wanted_items: SortedItems,
-    mut current_items: SortedItems,
+    (mut current_items, mut ephemerals): (SortedItems, EphemeralZnodes),
     options: CompareOptions,
     file: &mut RecordWriter,
 ) -> Result<DatasetChanges, Error> {
@@ -197,6 +215,11 @@ async fn join_listings(
         let is_repair = options.is_restore && change.is_repair(wanted_view, current_view).await?;
         if options.is_restore && pair.kind.is_left_alone(&change) {
             change.current.iter().for_each(|item| counts.unchanged.add_item(item));
+        } else if let Some(item) =
+            change.wanted.as_ref().or(change.current.as_ref().filter(|_| options.deletes))
+            && ephemerals.skip_if_prevented(&change.name, change.wanted.is_none())
+        {
+            counts.skipped.add_item(item);
         } else if counts.count_item(&change, is_repair, options).is_some() {
             let ItemChange { name, wanted, current } = change;
             file.append_record(
@@ -205,7 +228,8 @@ async fn join_listings(
             )?;
         }
     }
-    Ok(DatasetChanges { pair, counts, current_contents, changes: file.finish_run()? })
+    let warning = ephemerals.describe_skipped(&pair.destination.dataset);
+    Ok(DatasetChanges { pair, counts, current_contents, warning, changes: file.finish_run()? })
 }
 
 async fn read_change(mut records: RecordReader) -> Result<Option<(ItemChange, RecordReader)>, Error> {

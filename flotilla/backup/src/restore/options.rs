@@ -76,8 +76,9 @@ impl RestoreOptions {
     /// Whether the data is loaded in bulk, rather than compared with the cluster's.
     pub fn is_bulk_load(&self) -> bool {
         let has_only = |kind| self.whole_datasets(kind).len() == self.selectors.selectors.len();
-        !self.replaces
-            && (has_only(SpaceKind::NAME) || (has_only(TREE_KIND) && self.selectors.new_name.is_none()))
+        // A load replaces a tree whole, whereas `--into-existing` keeps what the backup lacks.
+        let loads_trees = has_only(TREE_KIND) && self.selectors.new_name.is_none() && !self.into_existing;
+        !self.replaces && (has_only(SpaceKind::NAME) || loads_trees)
     }
 
     pub(super) fn is_whole(&self) -> bool {

@@ -242,7 +242,7 @@ impl<'a> PartRestore<'a> {
         for changes in &comparison.datasets {
             let restore = self.dataset_restore(changes);
             let warnings = changes.pair.kind.check_restore(&restore).await?;
-            warnings.iter().for_each(|warning| observer.warn(warning));
+            warnings.iter().chain(&changes.warning).for_each(|warning| observer.warn(warning));
         }
         checks::verify_chunks(&comparison, &self.backup, observer).await?;
         Ok(comparison)

@@ -133,6 +133,9 @@ pub(super) async fn check_destination(
     if options.into_existing {
         // The backup's tokens will be left out.
         contents.scoped_spaces.remove(access::SPACE);
+        if contents.tree_space().is_some() && find_space_id(spaces, trees::SPACE).is_some() {
+            contents.tree_plan.warn_of_replacement(&*context.observer);
+        }
     } else {
         require_empty(client, contents, spaces, selection).await?;
     }
@@ -166,13 +169,15 @@ pub(super) async fn require_empty(
         if !is_empty? {
             return Err(Error::Failed(match selection {
                 Some(_) if name == trees::SPACE => {
-                    "the cluster has trees: --into-existing replaces those that the backup has".to_owned()
+                    "the cluster has trees: --into-existing replaces those that the backup has, and deletes their newer keys \
+                     and history; --tree NAME --replace asks first and keeps the history".to_owned()
                 }
                 Some(_) => format!(
                     "the space {name} holds keys: --into-existing writes the backup's keys among them, --as NAME into another space"
                 ),
                 None => format!(
-                    "the cluster holds keys, as in the space {name}: --into-existing writes the backup's keys among them"
+                    "the cluster holds keys, as in the space {name}: --into-existing writes the backup's keys among them, \
+                     but replaces trees whole; --replace puts all data back as it was"
                 ),
             }));
         }

@@ -18,10 +18,15 @@ use rand::RngExt;
 use tokio::task::coop::consume_budget;
 use trees::layout::{RootRecord, TreeRoot};
 
+/// What a record may add to a request beside its key and value.
+const RECORD_OVERHEAD_BYTES: usize = 64;
+
 /// One tree, whose records arrive in order.
 struct TreeRestore {
     tree: Tree,
     loader: TreeLoader,
+    /// At least what the loader holds. Its own batches ignore a lowered `limits.batch_bytes_max`.
+    pending_bytes: usize,
     retention_ms: u64,
 }
 
@@ -35,6 +40,7 @@ pub(super) async fn restore_trees(
     let Some(space) = contents.tree_space() else { return Ok(()) };
     let (mut entries, mut current) = (contents.excerpts.trees.read_entries(chain)?, None::<TreeRestore>);
     let progress = contents.observer.begin_stage(Stage::RestoreKeys(contents.excerpts.trees.entry_count));
+    let batch_bytes_max = client.cached_cluster().limits.batch_bytes_max;
     // Backups of earlier releases have the history.
     let mut history = TreeHistoryFilter::default();
     while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
@@ -54,7 +60,7 @@ pub(super) async fn restore_trees(
             let record = RootRecord::decode(&value).ok_or_else(|| foreign_key_error(&place.key))?;
             current = begin(client.tree(root.name())?, record, run, contents).await?;
         } else if let Some(current) = current.as_mut().filter(|it| it.tree.routing_key() == root.key()) {
-            current.add_record(root, &place.key, value).await?;
+            current.add_record(batch_bytes_max, root, &place.key, value).await?;
         }
     }
     finish(current, (chain, contents), above).await
@@ -84,7 +90,12 @@ async fn begin(
     contents.tree_plan.raise_floor(&tree, 0).await?;
     match tree.begin_load(load, true).await {
         Err(TreeError::Refused(TreeRefusal::Loaded)) => Ok(None),
-        loader => Ok(Some(TreeRestore { loader: loader?, tree, retention_ms: record.retention_ms })),
+        loader => Ok(Some(TreeRestore {
+            loader: loader?,
+            pending_bytes: 0,
+            tree,
+            retention_ms: record.retention_ms,
+        })),
     }
 }
 
@@ -93,7 +104,7 @@ async fn finish(
     (chain, contents): (&[StoredBackup], &RestoreContents),
     above: Option<u64>,
 ) -> Result<(), Error> {
-    let Some(TreeRestore { tree, mut loader, retention_ms }) = restore else { return Ok(()) };
+    let Some(TreeRestore { tree, mut loader, retention_ms, .. }) = restore else { return Ok(()) };
     // This fails if another load has taken over, whose tree must not be raised.
     loader.flush().await?;
     let revision = contents.tree_plan.first_revision(&tree, &chain[0].manifest, above).await?;
@@ -104,10 +115,17 @@ async fn finish(
 impl TreeRestore {
     async fn add_record(
         &mut self,
+        batch_bytes_max: usize,
         root: TreeRoot<'_>,
         record: &[u8],
         value: Vec<u8>,
     ) -> Result<(), TreeError> {
+        let bytes = record.len() + value.len() + RECORD_OVERHEAD_BYTES;
+        if self.pending_bytes + bytes > batch_bytes_max && root.tail_owner(record).is_none() {
+            self.loader.flush().await?;
+            self.pending_bytes = 0;
+        }
+        self.pending_bytes += bytes;
         if let Some((lease, ttl_ms)) = root.parse_lease(record, &value) {
             return self.loader.add_lease(lease, ttl_ms).await;
         }

@@ -62,13 +62,25 @@ impl TreeLoadPlan {
             || TreeRoot::split(key).is_some_and(|(root, _)| self.selected.contains(root.name()))
     }
 
+    /// Tells what a load into a cluster with trees does to them.
+    pub(super) fn warn_of_replacement(&self, observer: &dyn Observer) {
+        if !self.available.is_empty() {
+            let names = Vec::from_iter(self.available.iter().map(String::as_str)).join(", ");
+            observer.warn(&format!(
+                "these trees are replaced whole, and lose any newer keys and their history: {names}. \
+                 --tree NAME --replace keeps the history, and --tree NAME --into-existing also the newer keys"
+            ));
+        }
+    }
+
     /// Fails if a selected tree holds keys or leases.
     pub(super) async fn require_empty(&self, client: &Client) -> Result<(), Error> {
         for (tree, state) in client.tree_states().await? {
             let name = tree.name();
             if self.selected.contains(name) && (state.keys > 0 || state.leases > 0) {
                 return Err(Error::Failed(format!(
-                    "the tree {name} is not empty: --into-existing replaces it"
+                    "the tree {name} is not empty: --replace puts it back as it was, --into-existing keeps what the backup lacks, \
+                     and --as NAME restores beside it"
                 )));
             }
         }

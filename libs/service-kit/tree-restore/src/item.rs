@@ -9,7 +9,7 @@ use trees::restore::ZnodeMetadata;
 use trees::znodes::{Znode, ZnodeKind, data_key, directory_key, is_valid_path};
 
 /// The summaries of the items that mean something only while their client holds them.
-const EPHEMERAL: &str = "ephemeral znode";
+pub(crate) const EPHEMERAL: &str = "ephemeral znode";
 const LOCK: &str = "lock";
 
 /// What a tree's items are.

@@ -8,13 +8,15 @@
 //!
 //! An *item* is a key, or a znode under its path. What live clients hold stays as it is: see `item::is_left_alone`.
 //!
-//! Its tests need an endpoint: `cargo test -p service-zookeeper restores`.
+//! Most of its tests need an endpoint: `cargo test -p service-zookeeper restores`.
 
 mod dataset_kind;
+mod ephemerals;
 mod item;
 mod rewind;
 mod stored_tree;
 mod writer;
 
 pub use dataset_kind::TreeDatasetKind;
+pub use ephemerals::EphemeralZnodes;
 pub use rewind::{RewindAction, RewindObserver, RewindReport, TreeRewind};

@@ -1,5 +1,6 @@
 //! Puts a tree back to one of its own revisions. It reads the changes since then, so its time does not depend on the tree's size.
 
+use crate::ephemerals::{EphemeralZnodes, paths_above};
 use crate::item::{TreeItem, TreeModel, fetch_znode, is_left_alone, parse_path, refusal};
 use crate::writer::{RestoreSource, RestoreWriter};
 use client::tree::{
@@ -66,13 +67,15 @@ struct WrittenItem {
     name: Vec<u8>,
     /// Of both its values.
     value_bytes: usize,
+    /// Whether it is an ephemeral znode now.
+    is_ephemeral: bool,
 }
 
 impl TreeRewind {
     /// Prepares to put the items under `prefix` back to `revision`.
     ///
     /// # Errors
-    /// If the tree is missing or closed, or the prefix is no path of its znodes.
+    /// If the tree is missing or closed, or the prefix matches nothing.
     pub async fn open(tree: Tree, revision: u64, prefix: &[u8]) -> Result<Self, Error> {
         let root = match tree.range(KeyRange::Key(&directory_key("/")[..]), RangeOptions::default()).await {
             Err(TreeError::Refused(TreeRefusal::NoTree)) => {
@@ -84,7 +87,55 @@ impl TreeRewind {
         if let path @ [_, ..] = prefix.strip_suffix(b"/").unwrap_or(prefix) {
             model.check_name(path)?;
         }
-        Ok(Self { tree, state: root.state, model, filter: ItemFilter::Prefix(prefix.to_vec()), revision })
+        let rewind =
+            Self { tree, state: root.state, model, filter: ItemFilter::Prefix(prefix.to_vec()), revision };
+        // A compacted revision is refused later, unless an earlier attempt has pinned it.
+        if !prefix.is_empty()
+            && rewind.state.check_revision(revision).is_ok()
+            && !rewind.has_current_item().await?
+            && !rewind.has_selected_change().await.map_err(IntoError::into_error)?
+        {
+            let (name, prefix) = (rewind.tree.name(), prefix.escape_ascii());
+            let why = format!("the tree {name} has had nothing under {prefix} since revision {revision}");
+            return Err(Error::new(Code::NotFound, why));
+        }
+        Ok(rewind)
+    }
+
+    async fn has_current_item(&self) -> Result<bool, Error> {
+        if self.model == TreeModel::Znodes {
+            let prefix = self.filter.prefix();
+            let top = prefix.strip_suffix(b"/").filter(|it| !it.is_empty()).unwrap_or(prefix);
+            return Ok(fetch_znode(&self.tree, parse_path(top)?, None, false).await?.is_some());
+        }
+        let first = RangeOptions::default().limit(1).with_values(false);
+        let found = self.tree.range(KeyRange::Prefix(self.filter.prefix()), first).await;
+        Ok(!found.map_err(IntoError::into_error)?.entries.is_empty())
+    }
+
+    async fn has_selected_change(&self) -> Result<bool, TreeError> {
+        let mut cursor = ChangeCursor::start_of(self.revision + 1);
+        while cursor.revision() <= self.state.revision {
+            let page =
+                self.tree.changes_page(KeyRange::ALL, &cursor, ChangeDetail::Key, CHANGE_PAGE_BYTES).await?;
+            if page.changes.iter().any(|change| self.select_key(&change.entry.key).is_some()) {
+                return Ok(true);
+            }
+            cursor = page.next;
+        }
+        Ok(false)
+    }
+
+    /// If `key` belongs to a selected item, the key of that item's value, and its name.
+    fn select_key(&self, key: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+        let (value_key, name) = match (self.model, ZnodeKey::parse(key)) {
+            (TreeModel::Keys, _) => (key.to_vec(), key.to_vec()),
+            (TreeModel::Znodes, Some(ZnodeKey::Data(path) | ZnodeKey::Directory(path))) => {
+                (data_key(&path), path.into_bytes())
+            }
+            (TreeModel::Znodes, None) => return None,
+        };
+        self.model.selects(&self.filter, &name).then_some((value_key, name))
     }
 
     /// Reports the differences, and writes nothing.
@@ -93,7 +144,7 @@ impl TreeRewind {
     /// If the revision is compacted or in the future, or a read fails.
     pub async fn preview(&self, observer: &mut dyn RewindObserver) -> Result<(), Error> {
         self.state.check_revision(self.revision).map_err(|refused| self.explain(refused.into()))?;
-        Box::pin(self.visit_differences(self.state.revision, observer, None)).await
+        Box::pin(self.visit_differences(self.state.revision, observer, None)).await.map(drop)
     }
 
     /// Writes the differences. After a failure, the history stays pinned for another attempt.
@@ -109,17 +160,20 @@ impl TreeRewind {
         let mut writer = RestoreWriter::new(&self.tree, self.model, &self.filter, self, batch_bytes_max);
         let undo_revision = writer.begin(Some(self.revision)).await.map_err(|error| self.explain(error))?;
         observer.note_start(undo_revision);
-        Box::pin(self.visit_differences(undo_revision, observer, Some(&mut writer))).await?;
-        let (revision, warnings) = writer.finish(RestoreStep::Finish).await?;
+        let skipped = Box::pin(self.visit_differences(undo_revision, observer, Some(&mut writer))).await?;
+        let (revision, mut warnings) = writer.finish(RestoreStep::Finish).await?;
+        warnings.extend(skipped);
         Ok(RewindReport { undo_revision, revision, warnings })
     }
 
+    /// Returns a warning if ephemeral znodes prevent some.
     async fn visit_differences(
         &self,
         head: u64,
         observer: &mut dyn RewindObserver,
         mut writer: Option<&mut RestoreWriter<'_>>,
-    ) -> Result<(), Error> {
+    ) -> Result<Option<String>, Error> {
+        let mut ephemerals = self.find_ephemerals(head, writer.as_deref_mut()).await?;
         let mut cursor = ChangeCursor::start_of(self.revision + 1);
         while cursor.revision() <= head {
             let written = self.read_written_items(&mut cursor, head).await.map_err(IntoError::into_error)?;
@@ -132,8 +186,10 @@ impl TreeRewind {
             for WrittenItem { name, .. } in &written {
                 let (wanted, current) = reads.try_next().await?.expect("each item has a read");
                 let Some(action) = choose_action(name, wanted.as_ref(), current.as_ref()) else { continue };
-                observer.note_difference(action, name);
-                if let Some(writer) = writer.as_mut().filter(|_| action != RewindAction::Skip) {
+                let is_skipped =
+                    action == RewindAction::Skip || ephemerals.skip_if_prevented(name, wanted.is_none());
+                observer.note_difference(if is_skipped { RewindAction::Skip } else { action }, name);
+                if let Some(writer) = writer.as_mut().filter(|_| !is_skipped) {
                     writer.write_item(name, wanted).await?;
                 }
             }
@@ -141,7 +197,33 @@ impl TreeRewind {
                 writer.renew_if_due().await?;
             }
         }
-        Ok(())
+        Ok(ephemerals.describe_skipped(self.tree.name()))
+    }
+
+    /// An ephemeral znode that is older than the revision prevents no change.
+    async fn find_ephemerals(
+        &self,
+        head: u64,
+        mut writer: Option<&mut RestoreWriter<'_>>,
+    ) -> Result<EphemeralZnodes, Error> {
+        let mut found = EphemeralZnodes::default();
+        if self.model == TreeModel::Keys {
+            return Ok(found);
+        }
+        for path in paths_above(self.filter.prefix()) {
+            if self.read_at(path, head).await?.is_some_and(|it| it.is_ephemeral()) {
+                found.insert(path);
+            }
+        }
+        let mut cursor = ChangeCursor::start_of(self.revision + 1);
+        while cursor.revision() <= head {
+            let written = self.read_written_items(&mut cursor, head).await.map_err(IntoError::into_error)?;
+            written.iter().filter(|it| it.is_ephemeral).for_each(|it| found.insert(&it.name));
+            if let Some(writer) = &mut writer {
+                writer.renew_if_due().await?;
+            }
+        }
+        Ok(found)
     }
 
     /// Those of the next page of changes.
@@ -169,16 +251,7 @@ impl TreeRewind {
         change: &TreeEntry,
         head: u64,
     ) -> Result<Option<WrittenItem>, TreeError> {
-        let (value_key, name) = match (self.model, ZnodeKey::parse(&change.key)) {
-            (TreeModel::Keys, _) => (change.key.to_vec(), change.key.to_vec()),
-            (TreeModel::Znodes, Some(ZnodeKey::Data(path) | ZnodeKey::Directory(path))) => {
-                (data_key(&path), path.into_bytes())
-            }
-            (TreeModel::Znodes, None) => return Ok(None),
-        };
-        if !self.model.selects(&self.filter, &name) {
-            return Ok(None);
-        }
+        let Some((value_key, name)) = self.select_key(&change.key) else { return Ok(None) };
         let ([then, now], key) = ([self.revision, head].map(HistoryPosition::end_of), &change.key[..]);
         let lookups = [
             (key, then),
@@ -195,7 +268,11 @@ impl TreeRewind {
         // A directory stands for its znode only if the data has no change that does.
         let stands_for_item = stands_for_key && (key == value_key || old_value == new_value);
         let value_bytes = found.iter().rev().take(2).map(|entry| entry.value_bytes).sum();
-        Ok(stands_for_item.then_some(WrittenItem { name, value_bytes }))
+        let data =
+            found.into_iter().next_back().filter(|it| self.model == TreeModel::Znodes && !it.is_deletion());
+        let znode = str::from_utf8(&name).ok().and_then(|path| TreeItem::from_znode(path, data, None));
+        let is_ephemeral = znode.is_some_and(|it| it.is_ephemeral());
+        Ok(stands_for_item.then_some(WrittenItem { name, value_bytes, is_ephemeral }))
     }
 
     async fn read_at(&self, name: &[u8], revision: u64) -> Result<Option<TreeItem>, Error> {
@@ -223,8 +300,10 @@ impl TreeRewind {
         let why = match error {
             TreeError::Refused(TreeRefusal::Compacted) => {
                 format!(
-                    "is compacted: the history begins at {}; `flotilla restore` reaches further back",
-                    self.state.compacted
+                    "is compacted: the history begins at {0}. Restore points reach further back: \
+                     `flotilla restore --at TIME --tree {1} --replace`. `flotilla tree set {1} --retention TIME` keeps more history",
+                    self.state.compacted,
+                    self.tree.name()
                 )
             }
             TreeError::Refused(TreeRefusal::FutureRevision) => {

@@ -13,7 +13,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 use tokio::time::Instant;
 use trees::restore::{RESTORE_RUN_TTL_MS, RestoreStep, RestoredItem, ZnodeMetadata};
-use trees::znodes::{AclEntry, parent_path};
+use trees::znodes::{AclEntry, ZnodeAttributes, parent_path};
 
 const BATCH_ITEMS_MAX: usize = 10_000;
 
@@ -135,8 +135,9 @@ impl<'a> RestoreWriter<'a> {
             (self.orphans, "znodes left out, because an ephemeral znode has taken the place of an ancestor"),
         ];
         let (name, counts) = (self.tree.name(), counts.iter().filter(|(count, _)| *count > 0));
-        let mut warnings =
-            Vec::from_iter(counts.map(|(count, what)| format!("tree {name}: {what}: {count}")));
+        let mut warnings = Vec::from_iter(
+            counts.map(|(count, what)| format!("tree {name}: {what}: {count}; --dry-run names them")),
+        );
         if !outcome.has_succeeded {
             warnings.push(format!(
                 "the tree {name} is emptied but not deleted, because it has live leases or sessions"
@@ -304,8 +305,13 @@ fn ancestors(path: &str) -> impl Iterator<Item = &str> {
     std::iter::successors(Some(path), |&path| parent_path(path).filter(|_| path != "/")).skip(1)
 }
 
-/// It has its descendant's ACL: an open one would let anybody delete that.
+/// It has its descendant's times and ACL: an open ACL would let anybody delete that.
 fn empty_ancestor(descendant: &TreeItem) -> TreeItem {
-    let acl = descendant.znode.as_ref().map(|it| it.acl.clone()).unwrap_or_default();
-    TreeItem { znode: Some(ZnodeMetadata { acl, ..ZnodeMetadata::default() }), ..TreeItem::default() }
+    let ZnodeMetadata { acl, attributes, .. } = descendant.znode.clone().unwrap_or_default();
+    let ZnodeAttributes { created_ms, modified_ms, .. } = attributes;
+    let attributes = ZnodeAttributes { created_ms, modified_ms, ..ZnodeAttributes::default() };
+    TreeItem {
+        znode: Some(ZnodeMetadata { attributes, acl, ..ZnodeMetadata::default() }),
+        ..TreeItem::default()
+    }
 }

@@ -123,6 +123,7 @@ async fn a_subtree_of_znodes_returns() {
         assert!(session.stat(&format!("{path}/n{next:010}")).await.is_some());
     }
     assert!(session.stat("/a/qq").await.is_none());
+    assert_eq!(session.stat("/x").await.unwrap().mtime, old.mtime);
     let (whole, copy) = (select("zookeeper", ""), select("copy", ""));
     assert_eq!(replace(&node.client, &backup, &whole, &copy).await.unwrap(), 6);
     assert_eq!(replace(&node.client, &backup, &whole, &copy).await.unwrap(), 0);
@@ -182,7 +183,16 @@ async fn a_large_rewind_keeps_the_hierarchy() {
     }
     session.succeed(get(&top, true)).await;
     let keys = tree.state().await.unwrap().keys;
-    let (report, _) = rewind(&tree, empty).await.unwrap();
+    let (report, actions) = rewind(&tree, empty).await.unwrap();
+    assert_eq!(actions.iter().filter(|action| **action == RewindAction::Skip).count(), 2);
+    assert!(report.warnings[0].ends_with(": /live"), "{report:?}");
+    for (prefix, matches) in [("/", true), ("/live/", true), (&top[..], true), ("/liv", false)] {
+        assert_eq!(
+            TreeRewind::open(tree.clone(), empty, prefix.as_bytes()).await.is_ok(),
+            matches,
+            "{prefix}"
+        );
+    }
     assert_eq!((report.revision - report.undo_revision, report.warnings.len()), (2, 1));
     assert!(session.stat(&top).await.is_none() && session.stat("/live/e").await.is_some());
     assert_eq!(session.take_events().await.len(), 1);

@@ -125,8 +125,8 @@ impl Plan {
 fn undo_steps(dice: &mut Dice, seed: u64) -> Vec<(Step, Option<Duration>)> {
     let mut steps = vec![Step::RewindTree];
     for &part in PART_SETS[seed as usize % PART_SETS.len()] {
-        // `--into-existing` refuses a topic with other records, and replaces a whole tree with its history.
-        let replaces = matches!(part, Part::Topic | Part::Application | Part::Tree) || toss(dice);
+        // `--into-existing` refuses a topic with other records.
+        let replaces = matches!(part, Part::Topic | Part::Application) || toss(dice);
         steps.insert(dice.within(0..steps.len() as u64 + 1) as usize, Step::RestorePart { part, replaces });
     }
     steps.insert(0, Step::RecordPoint { is_scheduled: seed.is_multiple_of(2) });

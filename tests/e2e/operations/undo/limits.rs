@@ -34,6 +34,9 @@ async fn every_kind_obeys_a_lowered_batch_limit() {
     assert!(client.get("b39").await.unwrap().is_some());
     let found = client.tree("shop").unwrap().range(KeyRange::ALL, Default::default()).await.unwrap();
     assert_eq!(found.entries.len(), 80);
+    client.tree("shop").unwrap().delete(KeyRange::ALL).await.unwrap();
+    cluster.flotilla(0, &["restore", &backup, "--tree=shop"]).await;
+    assert_eq!(client.tree("shop").unwrap().state().await.unwrap().keys, 40);
     assert_file(&api, "b39", value.as_bytes()).await;
     assert_eq!(api.call("GET /v1/topics/copy/lines", "").await.text().lines().count(), 40);
 }

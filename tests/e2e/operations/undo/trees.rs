@@ -29,4 +29,10 @@ async fn deleted_keys_of_a_tree_return() {
         ["a/1", "one", "c/1", "two"]
     );
     assert_eq!(found.state.revision, bad + 2);
+
+    owner.expect(3, &["tree", "rewind", "shop", "--to", &good, "--prefix", "typo/", "--yes"]).await;
+    cli.text(&["restore", &backup, "--tree", "shop", "--into-existing"]).await;
+    let merged = tree.range(KeyRange::ALL, Default::default()).await.unwrap();
+    assert_eq!(Vec::from_iter(merged.entries.into_iter().map(|it| it.key)), ["a/1", "b/1", "c/1"]);
+    assert_eq!(merged.state.compacted, found.state.compacted);
 }

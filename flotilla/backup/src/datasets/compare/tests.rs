@@ -38,7 +38,10 @@ async fn changes_equal_the_model() {
             assert_eq!(dataset.read_changes().try_collect::<Vec<_>>().await.unwrap(), model.0);
             let [created, changed, deleted, unchanged] =
                 [200, 50, 200 * u64::from(deletes), 50].map(|items| ItemCount { items, bytes: 4 * items });
-            assert_eq!(dataset.counts, ChangeCounts { created, changed, deleted, unchanged });
+            assert_eq!(
+                dataset.counts,
+                ChangeCounts { created, changed, deleted, unchanged, ..ChangeCounts::default() }
+            );
             assert_eq!(dataset.current_contents, 300);
         }
     }
