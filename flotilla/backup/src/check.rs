@@ -27,14 +27,27 @@ pub(crate) async fn verify_backups(
 ) -> Result<(), Error> {
     let total = backups.iter().map(|backup| backup.bytes_to_verify(with_packs)).sum();
     let progress = observer.begin_stage(Stage::VerifyBytes(total));
-    let mut damaged = Vec::new();
+    let (mut damaged, mut intact) = (Vec::new(), None);
     for backup in backups {
+        let damaged_before = damaged.len();
         for damage in backup.verify_files(with_packs, |bytes| progress.advance(bytes))? {
             damaged.extend(damage);
             tokio::task::yield_now().await;
         }
+        // Each backup needs all that follow it.
+        intact = intact.or(Some(backup)).filter(|_| damaged.len() == damaged_before);
     }
-    if damaged.is_empty() { Ok(()) } else { Err(Error::Failed(damaged.join("\n"))) }
+    if damaged.is_empty() {
+        return Ok(());
+    }
+    if backups[0].folder.point_name().is_some() {
+        damaged.push(match intact {
+            Some(point) => format!("an earlier point is intact: --at {}", point.manifest.taken),
+            None => "the chain's full point is damaged: look for another in `flotilla restore-point list`"
+                .to_owned(),
+        });
+    }
+    Err(Error::Failed(damaged.join("\n")))
 }
 
 /// Verifies the backup in `folder`, and those that it builds on.

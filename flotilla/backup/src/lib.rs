@@ -61,7 +61,9 @@ pub use offline::{OfflineOptions, open_stopped_cluster};
 pub use points::lookup::{FoundBackup, ListedPoint, find_backup_at, find_backup_by_id, list_points};
 pub use points::recorder::options::{RecordedPoint, RecorderEvent, RecorderOptions};
 pub use points::recorder::record_points;
-pub use points::supervision::{fetch_point_folder, good_point_record, probe_recorder, report_point_attempt};
+pub use points::supervision::{
+    fetch_point_folder, good_point_record, probe_recorder, report_point_attempt, warn_of_missing_recovery_key,
+};
 pub use points::time::{PointTime, format_point_time, parse_point_time};
 pub use recovery::Recovery;
 pub use report::BackupReport;

@@ -145,6 +145,7 @@ pub fn preview_restore<'a>(
             folder: folder.address,
             manifest: parts.backup.manifest().clone(),
             comparison,
+            expiry_shift_ms: parts.backup_age_ms(),
         })
     })
 }
@@ -199,8 +200,8 @@ async fn load_in_bulk(
     let mut there = fetch_latest_spaces(&client, context).await?;
     let mut noted = checkpoint::read_checkpoint(&client, &there).await?;
     let mut full = None;
-    if let Some((note, ..)) = &noted {
-        if note.check_same_backup(&id).is_ok() {
+    if let Some((note, before, _)) = &noted {
+        if note.check_same_backup(&id, before).is_ok() {
             restore_signing_key().await?;
         }
     } else {
@@ -226,6 +227,7 @@ async fn load_in_bulk(
             is_new: !options.into_existing,
             review,
             at: options.at.clone(),
+            command: options.resume_command(&chain[0].folder),
             ..PreRestoreState::default()
         };
         let has_begun = try_record_restore_start(context, &id, &client, &before).await?;
@@ -253,8 +255,9 @@ async fn load_in_bulk(
         ..SpaceJson::default()
     }));
     wanted.extend(&missing);
+    let same_backup = note.check_same_backup(&id, &before);
     let spaces = restore.spaces.insert(SpaceRuleLifter::new(context, client.clone(), there, before, run));
-    note.check_same_backup(&id)?;
+    same_backup?;
     let run = spaces.take_over_restore().await?;
     if let Some(full) = full {
         spaces.remove_restore_space().await?;

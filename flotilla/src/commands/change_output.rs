@@ -19,10 +19,19 @@ const SUMMARY_TEXT_CHARS_MAX: usize = 300;
 
 /// Prints every change, and then the totals.
 pub(crate) async fn print_changes(comparison: &Comparison, output: OutputFormat) -> Result<(), Failure> {
+    print_shifted_changes(comparison, 0, output).await
+}
+
+/// The same for a restore, which moves the expiries of what it writes.
+pub(crate) async fn print_shifted_changes(
+    comparison: &Comparison,
+    expiry_shift_ms: i64,
+    output: OutputFormat,
+) -> Result<(), Failure> {
     for dataset in &comparison.datasets {
         let mut changes = dataset.read_changes();
         while let Some(change) = changes.try_next().await.map_err(|error| into_failure(error.into()))? {
-            write_line(&format_change(&dataset.pair, &change, output))?;
+            write_line(&format_change(&dataset.pair, &shift_expiry(change, expiry_shift_ms), output))?;
         }
     }
     let totals = comparison.totals();
@@ -30,7 +39,10 @@ pub(crate) async fn print_changes(comparison: &Comparison, output: OutputFormat)
 }
 
 /// The totals and the first changes, for the console.
-pub(crate) async fn summarize_changes(comparison: &Comparison) -> Result<RestoreChangeSummary, Failure> {
+pub(crate) async fn summarize_changes(
+    comparison: &Comparison,
+    expiry_shift_ms: i64,
+) -> Result<RestoreChangeSummary, Failure> {
     let totals = comparison.totals();
     let [mut created, mut changed, mut deleted] = [totals.created, totals.changed, totals.deleted]
         .map(|count| PreviewedChanges { items: count.items, bytes: count.bytes, first: Vec::new() });
@@ -43,7 +55,7 @@ pub(crate) async fn summarize_changes(comparison: &Comparison) -> Result<Restore
                 _ => &mut changed.first,
             };
             if first.len() < SUMMARY_ITEMS_MAX {
-                first.push(summarize_change(&dataset.pair, &change));
+                first.push(summarize_change(&dataset.pair, &shift_expiry(change, expiry_shift_ms)));
             }
         }
     }
@@ -54,6 +66,13 @@ pub(crate) async fn summarize_changes(comparison: &Comparison) -> Result<Restore
         unchanged_items: totals.unchanged.items,
         ..RestoreChangeSummary::default()
     })
+}
+
+fn shift_expiry(mut change: ItemChange, shift_ms: i64) -> ItemChange {
+    if let Some(Item { expiry: Expiry::At(unix_ms), .. }) = &mut change.wanted {
+        *unix_ms = unix_ms.saturating_add_signed(shift_ms);
+    }
+    change
 }
 
 fn summarize_change(
@@ -150,5 +169,13 @@ mod tests {
         for text in [describe_item(&item), format_name(ItemClass::Contents, b"a\ndelete\t\xff")] {
             assert!(!text.contains(char::is_control), "{text:?}");
         }
+    }
+
+    /// A dry run shows the deadline that the key would get.
+    #[test]
+    fn only_the_restored_expiry_moves() {
+        let item = |unix_ms| Some(Item { expiry: Expiry::At(unix_ms), ..Item::default() });
+        let change = shift_expiry(ItemChange { name: Vec::new(), wanted: item(10), current: item(20) }, 30);
+        assert_eq!((change.wanted, change.current), (item(40), item(20)));
     }
 }

@@ -17,6 +17,7 @@ use flotilla_backup::{
 };
 use serde_json::json;
 use service_cli::arguments::parse_duration;
+use service_cli::escape::shell_quote;
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::{Failure, NodesFlag};
@@ -143,6 +144,30 @@ impl RestoreArgs {
         preview_restore(&context, &options).await.map_err(into_failure)
     }
 
+    /// Without `--yes`, so that whoever resumes is asked. Secrets appear only as the names of their files.
+    fn resume_flags(&self) -> Vec<String> {
+        let mut flags = self.selection.to_flags();
+        let path = |file: &PathBuf| std::path::absolute(file).as_ref().unwrap_or(file).display().to_string();
+        for (flag, value) in [
+            ("--as", self.new_name.clone()),
+            ("--revisions-above", self.revisions_above.map(|it| it.to_string())),
+            ("--tree-revisions-above", self.tree_revisions_above.map(|it| it.to_string())),
+            ("--recovery-key", self.recovery_key.as_ref().map(path)),
+            ("--passphrase-file", self.storage.passphrase_file.as_ref().map(path)),
+        ] {
+            flags.extend(value.map(|value| format!("{flag}={value}")));
+        }
+        for (flag, is_set) in [
+            ("--replace", self.replace),
+            ("--into-existing", self.into_existing),
+            ("--paused", self.paused),
+            ("--without-files", self.without_files),
+        ] {
+            flags.extend(is_set.then(|| flag.to_owned()));
+        }
+        flags.iter().map(|flag| shell_quote(flag)).collect()
+    }
+
     async fn to_options(&self, context: &Context) -> Result<RestoreOptions, Failure> {
         let selectors = self.selection.to_selectors(self.new_name.clone())?;
         let address = match &self.folder {
@@ -160,6 +185,7 @@ impl RestoreArgs {
             revisions_above: self.revisions_above,
             tree_revisions_above: self.tree_revisions_above.or(self.revisions_above),
             timeout: self.timeout,
+            resume_flags: self.resume_flags(),
         };
         if !options.is_bulk_load() && (self.recovery_key.is_some() || options.tree_revisions_above.is_some())
         {

@@ -71,7 +71,29 @@ impl SelectionArgs {
                 "--prefix is empty: leave it out to select the whole dataset".to_owned(),
             ));
         }
-        Ok(SelectorSet { selectors, new_name })
+        Ok(SelectorSet { selectors, new_name: new_name.map(|name| self.strip_own_bucket(name)) })
+    }
+
+    /// `--file` takes BUCKET/PATH, so its `--as` may too.
+    fn strip_own_bucket(&self, name: String) -> String {
+        let Some(Selector::Dataset { selection, .. }) = self.file.first() else { return name };
+        name.strip_prefix(&format!("{}/", selection.dataset)).unwrap_or(&name).to_owned()
+    }
+
+    /// The flags as they were given, unquoted.
+    pub(crate) fn to_flags(&self) -> Vec<String> {
+        let mut flags = Vec::from_iter(self.wide_selectors().into_iter().map(|selector| match selector {
+            Selector::Application(name) => format!("--app={name}"),
+            Selector::Dataset { kind, selection } => match &selection.items {
+                ItemFilter::Exact(path) => {
+                    format!("--file={}/{}", selection.dataset, String::from_utf8_lossy(path))
+                }
+                _ => format!("--{kind}={}", selection.dataset),
+            },
+        }));
+        flags.extend(self.prefix.iter().map(|prefix| format!("--prefix={}", prefix.display())));
+        flags.extend(self.key.iter().map(|key| format!("--key={}", key.display())));
+        flags
     }
 
     /// The selectors before `--prefix` or `--key` narrows them.
@@ -139,6 +161,16 @@ mod tests {
             "--prefix=",
         ] {
             assert_eq!(spell(line), None, "{line}");
+        }
+    }
+
+    /// The new name of a file may begin with its bucket.
+    #[test]
+    fn a_file_is_renamed_within_its_bucket() {
+        let args = parse("--file b/a").unwrap();
+        assert_eq!(args.to_flags(), ["--file=b/a"]);
+        for (given, path) in [("b/c", "c"), ("c", "c"), ("bb/c", "bb/c"), ("b/b/c", "b/c")] {
+            assert_eq!(args.to_selectors(Some(given.into())).unwrap().new_name.unwrap(), path);
         }
     }
 }

@@ -82,7 +82,8 @@ pub(crate) async fn fetch_latest_spaces(
 pub(crate) fn check_no_restore(spaces: &[SpaceJson]) -> Result<(), Error> {
     if spaces.iter().any(|space| space.name == RESTORE_SPACE) {
         return Err(Error::Failed(format!(
-            "a restore is under way here, or was interrupted: let it finish, or remove the space {RESTORE_SPACE}"
+            "a restore is under way here, or was interrupted: let it finish, or remove the space {RESTORE_SPACE}, which abandons it \
+             half done; `flotilla kv get command --space {RESTORE_SPACE}` prints the command that resumes it"
         )));
     }
     Ok(())

@@ -14,6 +14,7 @@ use crate::error::Error;
 use crate::format::manifest::{BackupManifest, StoredBackup, merge_chain};
 use crate::format::merge::SortedEntrySource;
 use crate::observer::{Observer, Stage};
+use crate::points::lookup::open_named_backup;
 use crate::store::path::BackupPath;
 use bincode::{Decode, Encode};
 use bytes::Bytes;
@@ -56,7 +57,7 @@ impl BackupView {
         observer: &dyn Observer,
     ) -> Result<Self, Error> {
         let filter = selectors.key_filter()?;
-        let chain = StoredBackup::open_backup(folder)?.lock_with_ancestors()?;
+        let chain = open_named_backup(folder, observer)?.lock_with_ancestors()?;
         verify_backups(&chain, false, observer).await?;
         let manifest = &chain[0].manifest;
         let damage = manifest.damage.as_ref().map(ToString::to_string);

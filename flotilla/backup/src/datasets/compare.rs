@@ -34,7 +34,10 @@ impl Comparison {
     /// A line with the counts of each dataset that has changes.
     pub fn describe_counts(&self) -> String {
         let changed = self.datasets.iter().filter(|dataset| dataset.counts.changes() > 0);
-        Vec::from_iter(changed.map(|dataset| format!("  {}: {}\n", dataset.pair, dataset.counts))).concat()
+        Vec::from_iter(
+            changed.map(|dataset| format!("  {}: {}\n", dataset.pair.describe_destination(), dataset.counts)),
+        )
+        .concat()
     }
 
     /// The sums over all datasets.

@@ -39,6 +39,14 @@ impl DatasetPair {
         [BUCKET, TOPIC].contains(&self.kind.name())
     }
 
+    /// As it is displayed, and with the key, path or prefix that `--as` gave.
+    pub(super) fn describe_destination(&self) -> String {
+        if self.source.items == self.destination.items {
+            return self.to_string();
+        }
+        format!("{self}, as {}", escape_line(self.destination.items.prefix()))
+    }
+
     fn rename_destination(&mut self, name: &str) {
         match &mut self.destination.items {
             ItemFilter::All => name.clone_into(&mut self.destination.dataset),

@@ -50,7 +50,7 @@ impl ApplicationRecords {
         Some(self.0.iter().find(|record| record.name == application)?.redis_database?.to_string())
     }
 
-    pub(super) fn owner_of_database(&self, database: &str) -> Option<&str> {
+    pub(crate) fn owner_of_database(&self, database: &str) -> Option<&str> {
         let number = database.parse::<u16>().ok()?;
         self.0.iter().find(|record| record.redis_database == Some(number)).map(|record| record.name.as_str())
     }

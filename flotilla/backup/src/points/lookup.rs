@@ -169,6 +169,16 @@ pub fn find_backup_by_id(
     })
 }
 
+/// Opens the backup that an operator has named, who may have forgotten `--at`.
+pub(crate) fn open_named_backup(folder: &BackupPath, observer: &dyn Observer) -> Result<StoredBackup, Error> {
+    StoredBackup::open_backup(folder).map_err(|error| match list_candidates(folder, observer) {
+        Ok(series) if series.iter().any(|it| !it.is_empty()) => Error::Failed(format!(
+            "{error}; it holds restore points or dated backups: choose one with --at TIME or --at latest"
+        )),
+        Ok(_) | Err(_) => error,
+    })
+}
+
 fn describe_point(catalog: &PointCatalog, point: CatalogPoint) -> ListedPoint {
     let CatalogPoint { name, summary, is_pinned, chain_length, problem, .. } = point;
     ListedPoint {

@@ -65,7 +65,7 @@ async fn record_at_intervals(
     let (context, options) = (recorder.context, recorder.options);
     let (mut compactor, mut count, mut delay) = (None::<BackgroundCompactor>, 0_u64, Duration::ZERO);
     let (mut retry_delay, mut failing_since) = (FIRST_RETRY_DELAY, None::<Instant>);
-    let mut throttle = FailedCopyThrottle::default();
+    let (mut throttle, mut has_warned_of_key) = (FailedCopyThrottle::default(), false);
     while options.count.is_none_or(|wanted| count < wanted) {
         sleep(delay).await;
         let attempt = attempt_point(recorder, &mut throttle).await;
@@ -76,6 +76,9 @@ async fn record_at_intervals(
         match attempt {
             Ok(Ok(point)) => {
                 let (duration, ended_at) = (point.duration, Instant::now());
+                if point.manifest.lacks_signing_key() && !std::mem::replace(&mut has_warned_of_key, true) {
+                    context.observer.warn(options::NO_RECOVERY_KEY_WARNING);
+                }
                 on_event(RecorderEvent::Recorded(Box::new(point)));
                 let running = compactor.take().map_or_else(
                     || BackgroundCompactor::start(&recorder.folder, options.node_disk.clone()),

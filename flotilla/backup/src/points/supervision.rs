@@ -1,7 +1,7 @@
 //! What surrounds a recorder: the check before it starts, and the cluster's record of its last point.
 
 use super::folder::PointFolder;
-use super::recorder::options::{RecordedPoint, RecorderOptions};
+use super::recorder::options::{NO_RECOVERY_KEY_WARNING, RecordedPoint, RecorderOptions};
 use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT, fetch_cluster_id};
 use crate::cluster::connector::{AdminCall, Context};
 use crate::cluster::space_list::{check_no_restore, fetch_latest_spaces};
@@ -28,6 +28,18 @@ pub async fn probe_recorder(context: &Context, options: &RecorderOptions) -> Res
         context.observer.clone(),
     )?;
     options.run_while_room(async { check_writable(folder) }).await
+}
+
+/// Warns if the cluster has a signing key that its points cannot include.
+pub async fn warn_of_missing_recovery_key(context: &Context) -> Result<(), Error> {
+    let client = context.connector.connect(REPORT_TIMEOUT).await?;
+    let spaces = fetch_latest_spaces(&client, context).await?;
+    if spaces.iter().any(|space| space.name == access::SIGNING_SPACE)
+        && client.space(access::SPACE).get(kvserver::SEALED_SIGNING_KEY).await?.is_none()
+    {
+        context.observer.warn(NO_RECOVERY_KEY_WARNING);
+    }
+    Ok(())
 }
 
 /// The record of `point`, or why it does not count as the cluster's last one.

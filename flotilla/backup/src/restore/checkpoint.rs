@@ -32,6 +32,9 @@ const FENCE_PREFIX: &str = "fence/";
 /// The key of [`PreRestoreState`], as JSON.
 const BEFORE: &str = "before";
 
+/// The key of [`PreRestoreState::command`] as plain text, to which `flotilla doctor` refers.
+const COMMAND: &str = "command";
+
 /// Present unless the restore is a bulk load. Pub/sub reads it, and then goes on creating topics.
 const COMPARED: &str = "compared";
 
@@ -106,6 +109,9 @@ pub(super) struct PreRestoreState {
     /// `--at` as it was typed. The same words mean the same backup until the restore ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) at: Option<String>,
+    /// The command that resumes the restore; empty if an earlier release began it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(super) command: String,
 }
 
 /// One command's claim to run the restore.
@@ -171,6 +177,7 @@ pub(super) async fn try_create_checkpoint(
 ) -> Result<bool, Error> {
     let note = RestoreCheckpoint { backup: backup.to_owned(), place: None };
     let begun = client.space(SPACE).transaction().when(KEY, WritePrecondition::Absent);
+    let begun = begun.put(COMMAND, before.command.as_bytes());
     let begun = begun.put(BEFORE, before.to_json()).put(KEY, proto::encode(&note)).commit().await?;
     Ok(begun.held)
 }
@@ -408,7 +415,7 @@ pub(super) fn superseded_error() -> Error {
 
 impl RestoreCheckpoint {
     /// Rejects resuming with another backup or other spaces.
-    pub(super) fn check_same_backup(&self, backup: &str) -> Result<(), Error> {
+    pub(super) fn check_same_backup(&self, backup: &str, before: &PreRestoreState) -> Result<(), Error> {
         if self.backup == backup {
             return Ok(());
         }
@@ -416,9 +423,13 @@ impl RestoreCheckpoint {
         let which = if backup.split(' ').next() == Some(id) { "this backup" } else { "another backup" };
         let options =
             if options.is_empty() { "for all spaces".to_owned() } else { format!("with {options}") };
+        let resume = match before.command.as_str() {
+            "" => String::new(),
+            command => format!(". This resumes it: {}", command.replace(char::is_control, "?")),
+        };
         Err(Error::Failed(format!(
             "the restore of {which} was begun here, {options}: resume that one, or abandon it half done with `flotilla space \
-             delete {SPACE}`"
+             delete {SPACE}`{resume}"
         )))
     }
 

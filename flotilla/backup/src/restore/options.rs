@@ -37,6 +37,8 @@ pub struct RestoreOptions {
     pub tree_revisions_above: Option<u64>,
     /// The timeout for connecting and for one read or write of keys, including retries.
     pub timeout: Duration,
+    /// The flags that resume this restore, quoted for a shell. The cluster stores them, so they must hold no secret.
+    pub resume_flags: Vec<String>,
 }
 
 /// What a restore has written.
@@ -70,6 +72,8 @@ pub struct RestorePreviewReport {
     pub manifest: BackupManifest,
     /// The changes.
     pub comparison: Comparison,
+    /// How far a restore at this moment would move the backup's expiries.
+    pub expiry_shift_ms: i64,
 }
 
 impl RestoreOptions {
@@ -79,6 +83,14 @@ impl RestoreOptions {
         // A load replaces a tree whole, whereas `--into-existing` keeps what the backup lacks.
         let loads_trees = has_only(TREE_KIND) && self.selectors.new_name.is_none() && !self.into_existing;
         !self.replaces && (has_only(SpaceKind::NAME) || loads_trees)
+    }
+
+    /// It names the chosen backup in place of a time, and works from any directory.
+    pub(super) fn resume_command(&self, backup: &BackupPath) -> String {
+        let mut words =
+            vec![format!("flotilla restore '{}'", backup.absolute_address().replace('\'', r"'\''"))];
+        words.extend_from_slice(&self.resume_flags);
+        words.join(" ")
     }
 
     pub(super) fn is_whole(&self) -> bool {

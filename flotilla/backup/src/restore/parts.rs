@@ -122,6 +122,10 @@ impl<'a> PartRestore<'a> {
         Ok(comparison)
     }
 
+    pub(super) fn backup_age_ms(&self) -> i64 {
+        self.cluster.time().unix_ms.wrapping_sub(self.backup.time().unix_ms).cast_signed()
+    }
+
     async fn expand(&self) -> Result<Vec<DatasetPair>, Error> {
         let observer = &*self.context.observer;
         let mut pairs =
@@ -175,7 +179,7 @@ impl<'a> PartRestore<'a> {
         let Some((note, before, run)) = read_checkpoint(&self.client, &spaces).await? else {
             return Ok(None);
         };
-        note.check_same_backup(&self.restore_id()).map(|()| Some((before, run)))
+        note.check_same_backup(&self.restore_id(), &before).map(|()| Some((before, run)))
     }
 
     async fn begin(&mut self) -> Result<Comparison, Error> {
@@ -184,6 +188,7 @@ impl<'a> PartRestore<'a> {
         let before = PreRestoreState {
             paused: rules.names(),
             at: self.options.at.clone(),
+            command: self.options.resume_command(&self.backup.chain()[0].folder),
             ..PreRestoreState::default()
         };
         if !try_record_restore_start(self.context, &self.restore_id(), &self.client, &before).await? {

@@ -11,6 +11,7 @@ use crate::cluster::space_list::fetch_latest_spaces;
 use crate::error::Error;
 use crate::format::manifest::StoredBackup;
 use crate::kinds::{check_features, find_space_id, is_bulk_space, spaces_naming_blobs};
+use crate::points::lookup::open_named_backup;
 use crate::store::path::BackupPath;
 use client::Client;
 use futures_util::{StreamExt, stream};
@@ -43,7 +44,7 @@ impl BulkLoad {
         folder: &BackupPath,
         load_key: &dyn Fn() -> Result<Option<RecoveryKey>, Error>,
     ) -> Result<Self, Error> {
-        let chain = StoredBackup::open_backup(folder)?.lock_with_ancestors()?;
+        let chain = open_named_backup(folder, &*context.observer)?.lock_with_ancestors()?;
         let manifest = &chain[0].manifest;
         if let Some(missing) = manifest.describe_missing_keys() {
             context.observer.warn(&missing);
@@ -107,7 +108,7 @@ impl BulkLoad {
     pub(super) async fn check(mut self, context: &Context, options: &RestoreOptions) -> Result<(), Error> {
         let spaces = fetch_latest_spaces(&self.client, context).await?;
         match checkpoint::read_checkpoint(&self.client, &spaces).await? {
-            Some((note, ..)) => note.check_same_backup(&self.id),
+            Some((note, before, _)) => note.check_same_backup(&self.id, &before),
             None => {
                 check_destination(
                     options,

@@ -21,7 +21,7 @@ pub(crate) struct StorageArgs {
     /// A file with the passphrase that encrypts the backup; FLOTILLA_BACKUP_PASSPHRASE may hold the passphrase itself
     /// [env: FLOTILLA_BACKUP_PASSPHRASE_FILE]
     #[arg(long, value_name = "FILE")]
-    passphrase_file: Option<PathBuf>,
+    pub(crate) passphrase_file: Option<PathBuf>,
 }
 
 impl StorageArgs {

@@ -26,7 +26,7 @@ pub(super) async fn run(args: &PreviewArgs) -> Result<(), Failure> {
     let preview = RestoreChangeSummary {
         folder: report.folder.display().to_string(),
         taken_ms: report.manifest.taken_ms,
-        ..summarize_changes(&report.comparison).await?
+        ..summarize_changes(&report.comparison, report.expiry_shift_ms).await?
     };
     Ok(write_line(&serde_json::json!(preview).to_string())?)
 }

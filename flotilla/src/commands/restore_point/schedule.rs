@@ -1,9 +1,12 @@
 //! `flotilla restore-point schedule`.
 
 use super::arguments::PointPolicyArgs;
+use crate::commands::admin::connector::command_context;
 use crate::commands::admin::{self, AdminConnectionArgs, EXIT_CODES};
 use crate::commands::backup::schedule::check_destination_address;
+use crate::commands::observer::TerminalObserver;
 use crate::commands::status::backups::describe_restore_points;
+use flotilla_backup::warn_of_missing_recovery_key;
 use kvserver::service::{RestorePointScheduleJson, RestorePointStatusJson};
 use serde_json::json;
 use service_cli::{Failure, RouteCall};
@@ -54,7 +57,12 @@ pub(super) async fn run(ScheduleArgs { admin, command }: &ScheduleArgs) -> Resul
                 "without_files": policy.without_files,
             });
             let done = "restore points are scheduled; `flotilla restore-point schedule` shows the last";
-            admin::request_map_change(admin, RouteCall::put(path, body), done).await
+            admin::request_map_change(admin, RouteCall::put(path, body), done).await?;
+            let context = command_context(&admin.nodes, TerminalObserver::default());
+            if let Err(why) = warn_of_missing_recovery_key(&context).await {
+                tracing::warn!("cannot tell whether the cluster has a recovery key: {why}");
+            }
+            Ok(())
         }
         Some(ScheduleCommand::Delete) => {
             admin::request_map_change(admin, RouteCall::delete(path), "no restore points are scheduled").await

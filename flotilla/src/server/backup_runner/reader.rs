@@ -58,7 +58,7 @@ impl ChildBackupReader {
                     .backups
                     .schedule
                     .clone()
-                    .ok_or("the cluster has no schedule")?
+                    .ok_or("the cluster has no schedule; `flotilla restore --dry-run` reads other points")?
                     .destination
             }
         };

@@ -82,9 +82,15 @@ async fn collect_output(child: &mut Child) -> io::Result<ChildOutput> {
     let (stdout, stderr, status) = tokio::try_join!(read_bounded(stdout), read_tail(stderr), child.wait())?;
     match status.code() {
         Some(0) => Ok(ChildOutput { stdout, stderr }),
-        Some(_) if !stderr.is_empty() => Err(io::Error::other(stderr)),
+        Some(_) if !stderr.is_empty() => Err(io::Error::other(strip_usage(&stderr))),
         _ => Err(io::Error::other(format!("the command ended with {status}\n{stderr}"))),
     }
+}
+
+/// The user of the console has typed no command line.
+fn strip_usage(stderr: &str) -> &str {
+    let end = ["\nUsage:", "\nFor more information"].into_iter().find_map(|start| stderr.find(start));
+    stderr[..end.unwrap_or(stderr.len())].trim_end()
 }
 
 async fn read_bounded(pipe: impl AsyncRead + Unpin) -> io::Result<Vec<u8>> {
@@ -143,5 +149,12 @@ mod tests {
         );
         let error = slot.run_child(shell("seq 50000 >&2; echo broken >&2; exit 1")).await.unwrap_err();
         assert!(error.ends_with("broken") && error.len() < 2 * STDERR_BYTES_MAX);
+    }
+
+    /// The console shows the mistake without the hidden command's usage.
+    #[test]
+    fn usage_is_left_out() {
+        assert_eq!(strip_usage("error: no\n\nUsage: flotilla\n\nFor more information"), "error: no");
+        assert_eq!(strip_usage("one\ntwo"), "one\ntwo");
     }
 }

@@ -113,3 +113,26 @@ async fn an_unfinished_part_does_not_stop_publishers() {
     );
     cli.expect(0, &format!("restore-point record {} --count 1", cluster.path("points"))).await;
 }
+
+/// A refusal gives the command that resumes a stalled restore. When that wakes, its change of the pauses has no effect.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_colleague_resumes_a_stalled_restore() {
+    let cluster = Cluster::start(one_node()).await;
+    let (cli, points, barrier) = (cluster.cli(), cluster.path("points"), Arc::new(Barrier::new(2)));
+    run_all(&cluster, &format!("kv put k old; restore-point record {points} --count 1")).await;
+    cli.run(&format!("restore {points} --key k")).await.expect(1, &["--at latest"]);
+    let node = waiting(&cluster.seeds()[0], "POST /v1/services/pauses", &barrier).await;
+    let (delayed, restore) = (Cli::new(&node), format!("restore {points} --at latest --key k"));
+    let renaming = format!("{restore} --as copy");
+    let (late, ()) = tokio::join!(delayed.run(&renaming), async {
+        in_time(barrier.wait()).await;
+        let command = cli.text("kv get command --space flotilla-restore").await;
+        cli.run(&restore).await.expect(1, &[command.trim()]);
+        let resumed = cli.text(&command.trim().trim_start_matches("flotilla ").replace('\'', "")).await;
+        assert!(resumed.contains("as copy: 1 created"), "{resumed}");
+        barrier.wait().await;
+    });
+    late.expect(1, &["has gone on with this restore"]);
+    let findings = cli.text("status").await;
+    assert!(!findings.contains("is paused"), "{findings}");
+}

@@ -67,3 +67,6 @@ pub struct RecordedPoint {
     /// Whether it is full or was compared with its chain, so that its cost followed the cluster's size.
     pub is_resync: bool,
 }
+
+pub(crate) const NO_RECOVERY_KEY_WARNING: &str = "chosen passwords, certificates for visitors and S3 keys will not work in a new cluster that is \
+    restored from these points: run `flotilla token recovery-key --to FILE` once with an admin's token, and keep that file apart from them";

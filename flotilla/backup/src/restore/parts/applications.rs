@@ -1,12 +1,13 @@
 //! An application's token is not among its data: the backup may hold one that was revoked for a reason.
 
+use crate::datasets::kinds::REDIS_DATABASE;
 use crate::datasets::ownership::ApplicationRecords;
 use crate::datasets::selector::{Selector, SelectorSet};
 use crate::error::Error;
 use crate::observer::Observer;
-use service_host::dataset::DataView;
+use service_host::dataset::{DataView, ItemFilter};
 
-/// Says what to do about each selected application that was deleted or created since the backup.
+/// Says what to do about each selected application that was deleted or created since the backup, and whose database `--as` names.
 pub(super) async fn warn_of_changed_applications(
     set: &SelectorSet,
     backup: &dyn DataView,
@@ -14,6 +15,13 @@ pub(super) async fn warn_of_changed_applications(
     observer: &dyn Observer,
 ) -> Result<(), Error> {
     let (before, after) = (ApplicationRecords::read(backup).await?, ApplicationRecords::read(cluster).await?);
+    if let ([Selector::Dataset { kind, selection }], Some(database)) = (&set.selectors[..], &set.new_name)
+        && *kind == REDIS_DATABASE
+        && selection.items == ItemFilter::All
+        && let Some(owner) = after.owner_of_database(database)
+    {
+        observer.warn(&format!("redis-db {database} belongs to the application {owner}"));
+    }
     let is_whole = set.selectors.is_empty();
     for name in before.names() {
         let new_name = set.new_name.as_ref().unwrap_or(&name);
