@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 pub(super) const SPACE: &str = SpaceKind::NAME;
-pub(super) const REDIS_DATABASE: &str = "redis-db";
+pub(crate) const REDIS_DATABASE: &str = "redis-db";
 pub(crate) const BUCKET: &str = "bucket";
 pub(crate) const TOPIC: &str = "topic";
 

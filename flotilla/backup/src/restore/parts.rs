@@ -266,7 +266,6 @@ impl<'a> PartRestore<'a> {
         }
     }
 
-    /// Changes of pauses cannot be fenced, so a check of the ownership precedes each.
     async fn apply(
         &self,
         comparison: &Comparison,
@@ -275,20 +274,18 @@ impl<'a> PartRestore<'a> {
         run: &RestoreOwnershipClaim,
     ) -> Result<(), Error> {
         let (context, client, chain) = (self.context, &self.client, self.backup.chain());
-        let pauses = PauseClient::connect(context, PauseReason::Restore, self.options.paused).await?;
+        let fenced = fence_admin_calls(context, run);
+        let pauses = PauseClient::connect(&fenced, PauseReason::Restore, self.options.paused).await?;
         let spaces =
             PlainSpaceChanges::new(comparison, self.backup.manifest(), &self.cluster, self.options.replaces);
-        run.check_ownership().await?;
         pauses.pause(&before.paused, &before.review).await?;
         lifter.create_spaces(&spaces.destinations()).await?;
         retry_while_full(self.options.timeout, || spaces.raise_sequences(chain, client)).await?;
         self.apply_changes(comparison, run).await?;
-        let fenced = fence_admin_calls(context, run);
         spaces.delete_later_spaces(client, &fenced).await?;
         lifter.apply_backup_rules(&spaces.whole_destinations()).await?;
         restore_rate_limits(&fenced, &chain[0], &spaces.whole_destinations(), false).await?;
         pauses.report_held().await?;
-        run.check_ownership().await?;
         pauses.resume(&before.paused).await
     }
 
