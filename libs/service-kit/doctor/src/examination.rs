@@ -109,8 +109,14 @@ async fn probe_nodes(
 }
 
 fn without_small_lags(mut health: ClusterHealth, lag_entries_min: u64) -> ClusterHealth {
-    for replica in health.groups.iter_mut().flat_map(|group| &mut group.replicas) {
-        replica.lag_entries = replica.lag_entries.filter(|lag| *lag >= lag_entries_min);
+    const IN_FLIGHT_ENTRIES_MAX: u64 = 100;
+    for group in &mut health.groups {
+        // A few entries that even the leader has not stored yet are writes in flight.
+        let leader = group.replicas.iter().find(|replica| Some(replica.node) == group.leader);
+        let in_flight = leader.and_then(|it| it.lag_entries).unwrap_or(0).min(IN_FLIGHT_ENTRIES_MAX);
+        for replica in &mut group.replicas {
+            replica.lag_entries = replica.lag_entries.filter(|lag| *lag >= lag_entries_min + in_flight);
+        }
     }
     health
 }
