@@ -115,7 +115,8 @@ fn without_small_lags(mut health: ClusterHealth, lag_entries_min: u64) -> Cluste
         let leader = group.replicas.iter().find(|replica| Some(replica.node) == group.leader);
         let in_flight = leader.and_then(|it| it.lag_entries).unwrap_or(0).min(IN_FLIGHT_ENTRIES_MAX);
         for replica in &mut group.replicas {
-            replica.lag_entries = replica.lag_entries.filter(|lag| *lag >= lag_entries_min + in_flight);
+            replica.lag_entries =
+                replica.lag_entries.filter(|lag| *lag >= lag_entries_min.saturating_add(in_flight));
         }
     }
     health
