@@ -9,8 +9,9 @@ use common::sort::SortIndirect;
 use proto::{Code, Consistency};
 use trees::layout::TreeRoot;
 use trees::{
-    Comparison, Instruction, KeyCounterField, KeyRange, PART_BYTES, QueryKind, SPACE, TreeChange,
-    TreeCommand, TreeEntry, TreeOutcome, TreePage, TreeQuery, TreeRefusal, TreeState, VALUE_BYTES_MAX,
+    Comparison, Instruction, KeyCounterField, KeyRange, PART_BYTES, QueryKind, SPACE, STAGED_PARTS_MAX,
+    TreeChange, TreeCommand, TreeEntry, TreeOutcome, TreePage, TreeQuery, TreeRefusal, TreeState,
+    VALUE_BYTES_MAX,
 };
 
 /// The size of a page that may have many versions.
@@ -171,20 +172,41 @@ impl Tree {
 
     /// Runs any command. It takes effect once, however often the client has to send it.
     pub async fn execute(&self, command: &TreeCommand<'_>) -> Result<TreeOutcome, TreeError> {
-        match command.encode().ok().filter(|bytes| bytes.len() <= COMMAND_BYTES_MAX) {
+        match command.encode().ok().filter(|bytes| bytes.len() <= self.command_bytes_max()) {
             Some(bytes) => self.send_command(bytes, command.adds_data()).await,
             None => Box::pin(self.execute_staged(command)).await,
         }
+    }
+
+    /// The largest command that is sent whole. Over the network, it must also fit a request.
+    fn command_bytes_max(&self) -> usize {
+        match self.client.core.directory.local_node_queue() {
+            Some(_) => COMMAND_BYTES_MAX,
+            None => self.client.core.shared.limits().batch_bytes_max.clamp(1, COMMAND_BYTES_MAX),
+        }
+    }
+
+    /// The size of the parts in which a large command is staged.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn staged_part_bytes(&self) -> usize {
+        self.command_bytes_max().min(PART_BYTES)
     }
 
     /// Sends one part at a time, so that other writes of the group pass between them.
     async fn execute_staged(&self, command: &TreeCommand<'_>) -> Result<TreeOutcome, TreeError> {
         let encoded =
             command.encode_for_staging().map_err(|error| Error::rejected(error.code, error.message))?;
+        let part_bytes = self.staged_part_bytes();
+        if encoded.len() > usize::from(STAGED_PARTS_MAX) * part_bytes {
+            let message =
+                format!("a command of {} bytes needs a higher limits.batch_bytes_max", encoded.len());
+            return Err(Error::rejected(Code::BatchTooLarge, message).into());
+        }
         let (upload, mut parts) = (self.client.core.shared.random.new_request_id(), 0);
         let mut guard = StagedUploadGuard { tree: self, upload: Some(upload) };
         let staging = async {
-            for bytes in encoded.chunks(PART_BYTES) {
+            for bytes in encoded.chunks(part_bytes) {
                 self.execute_whole(&TreeCommand::StagePart { upload, part: parts, bytes }).await?;
                 parts += 1;
             }

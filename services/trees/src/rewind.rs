@@ -53,7 +53,7 @@ pub(crate) async fn rewind_tree(
         confirm_rewind(&rewind, &args).await?;
     }
     let mut tally = RewindTally::default();
-    let report = match rewind.apply(&mut tally, client.cached_cluster().limits.batch_bytes_max).await {
+    let report = match rewind.apply(&mut tally).await {
         Err(error) if tally.has_started => {
             return Err(Failure::Failed(format!(
                 "{}; the rewind may be incomplete: run it again with --yes",

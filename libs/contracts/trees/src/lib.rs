@@ -42,12 +42,12 @@ pub use command::{Comparison, Instruction, KeyCounterField, LoadedItem, Relation
 pub use command::{StoredValueDependency, ValueComparison};
 pub use entry::{HistoryPosition, KeyCounters, TreeChange, TreeEntry};
 pub use key_range::KeyRange;
-#[doc(hidden)]
-pub use limits::PART_BYTES;
 pub use limits::{
     INSTRUCTIONS_MAX, KEY_BYTES_MAX, LARGE_VALUE_BYTES_MAX, PURGE_DELAY_MS, RETENTION_MS_DEFAULT,
     VALUE_BYTES_MAX,
 };
+#[doc(hidden)]
+pub use limits::{PART_BYTES, STAGED_PARTS_MAX};
 pub use outcome::{TreeOutcome, TreeRefusal};
 pub use page::TreePage;
 pub use query::{KeyLookup, QueryKind, TreeQuery, answer};

@@ -14,7 +14,7 @@ pub const LARGE_VALUE_BYTES_MAX: usize = 16 << 20;
 pub const PART_BYTES: usize = 512 << 10;
 
 /// The most parts of a staged command: the longest value, and what an endpoint adds to a request.
-pub(crate) const STAGED_PARTS_MAX: u8 = 40;
+pub const STAGED_PARTS_MAX: u8 = 40;
 
 /// The most instructions in a transaction, and items in a load.
 pub const INSTRUCTIONS_MAX: usize = 1 << 14;

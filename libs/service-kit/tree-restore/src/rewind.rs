@@ -148,16 +148,11 @@ impl TreeRewind {
     }
 
     /// Writes the differences. After a failure, the history stays pinned for another attempt.
-    /// `batch_bytes_max` is the cluster's limit.
     ///
     /// # Errors
     /// As [`preview`](Self::preview), or if a write fails.
-    pub async fn apply(
-        &self,
-        observer: &mut dyn RewindObserver,
-        batch_bytes_max: usize,
-    ) -> Result<RewindReport, Error> {
-        let mut writer = RestoreWriter::new(&self.tree, self.model, &self.filter, self, batch_bytes_max);
+    pub async fn apply(&self, observer: &mut dyn RewindObserver) -> Result<RewindReport, Error> {
+        let mut writer = RestoreWriter::new(&self.tree, self.model, &self.filter, self);
         let undo_revision = writer.begin(Some(self.revision)).await.map_err(|error| self.explain(error))?;
         observer.note_start(undo_revision);
         let skipped = Box::pin(self.visit_differences(undo_revision, observer, Some(&mut writer))).await?;

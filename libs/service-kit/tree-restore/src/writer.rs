@@ -17,9 +17,6 @@ use trees::znodes::{AclEntry, ZnodeAttributes, parent_path};
 
 const BATCH_ITEMS_MAX: usize = 10_000;
 
-/// The most staged parts that a tree joins to a command.
-const COMMAND_PARTS_MAX: usize = 40;
-
 /// The size of a batch in staged parts, unless it has one item: 4 MiB by default. That leaves room for metadata.
 const BATCH_PARTS_MAX: usize = 8;
 
@@ -42,8 +39,6 @@ pub(crate) struct RestoreWriter<'a> {
     model: TreeModel,
     filter: &'a ItemFilter,
     source: &'a dyn RestoreSource,
-    /// The cluster's `limits.batch_bytes_max`.
-    request_bytes_max: usize,
     run: u64,
     renewed_at: Instant,
     batch: RestoreBatch,
@@ -71,14 +66,12 @@ impl<'a> RestoreWriter<'a> {
         model: TreeModel,
         filter: &'a ItemFilter,
         source: &'a dyn RestoreSource,
-        request_bytes_max: usize,
     ) -> Self {
         Self {
             tree,
             model,
             filter,
             source,
-            request_bytes_max,
             run: RandomState::new().hash_one(tree.name()),
             renewed_at: Instant::now(),
             batch: RestoreBatch::default(),
@@ -214,7 +207,9 @@ impl<'a> RestoreWriter<'a> {
     async fn make_room(&mut self, bytes: usize) -> Result<(), Error> {
         let items = self.batch.writes.len() + self.batch.deletions.len() + self.batch.sequences.len();
         let bytes = bytes.max(ITEM_BYTES_MIN);
-        if items >= BATCH_ITEMS_MAX || self.batch.bytes + bytes > BATCH_PARTS_MAX * self.part_bytes() {
+        if items >= BATCH_ITEMS_MAX
+            || self.batch.bytes + bytes > BATCH_PARTS_MAX * self.tree.staged_part_bytes()
+        {
             self.flush().await?;
         }
         self.batch.bytes += bytes;
@@ -239,35 +234,9 @@ impl<'a> RestoreWriter<'a> {
         )))
     }
 
-    fn part_bytes(&self) -> usize {
-        self.request_bytes_max.clamp(1, trees::PART_BYTES)
-    }
-
-    /// The client stages only what exceeds a log entry, but a request's limit is lower. After a failure, the parts expire.
-    async fn execute_in_parts(&self, encoded: &[u8]) -> Result<TreeOutcome, TreeError> {
-        let (upload, mut parts) = (u128::from(self.run), 0);
-        for bytes in encoded.chunks(self.part_bytes()) {
-            self.tree.execute(&TreeCommand::StagePart { upload, part: parts, bytes }).await?;
-            parts += 1;
-        }
-        self.tree.execute(&TreeCommand::RunStaged { upload, parts }).await
-    }
-
     async fn send_step(&mut self, step: RestoreStep<'_>) -> Result<TreeOutcome, Error> {
         self.renewed_at = Instant::now();
-        let command = TreeCommand::Restore { run: self.run, step };
-        let encoded = command.encode_for_staging()?;
-        if encoded.len() > COMMAND_PARTS_MAX * self.part_bytes() {
-            return Err(refusal(format!(
-                "a value of the tree {} needs a higher limits.batch_bytes_max",
-                self.tree.name()
-            )));
-        }
-        let outcome = match encoded.len() <= self.request_bytes_max {
-            true => self.tree.execute(&command).await,
-            false => self.execute_in_parts(&encoded).await,
-        };
-        match outcome {
+        match self.tree.execute(&TreeCommand::Restore { run: self.run, step }).await {
             Err(TreeError::Refused(TreeRefusal::Superseded)) => Err(refusal(format!(
                 "another command has taken over the tree {}, or this one has paused for too long",
                 self.tree.name()

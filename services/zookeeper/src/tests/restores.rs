@@ -47,7 +47,7 @@ async fn replace(
 
 async fn rewind(tree: &Tree, revision: u64) -> Result<(RewindReport, Vec<RewindAction>), proto::Error> {
     let mut actions = ActionLog(Vec::new());
-    let report = TreeRewind::open(tree.clone(), revision, b"").await?.apply(&mut actions, 1 << 20).await?;
+    let report = TreeRewind::open(tree.clone(), revision, b"").await?.apply(&mut actions).await?;
     Ok((report, actions.0))
 }
 
