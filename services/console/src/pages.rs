@@ -1,6 +1,7 @@
 //! The content of the pages, one module each.
 
 pub(crate) mod access;
+mod backup_age;
 pub(crate) mod backups;
 pub(crate) mod connect;
 pub(crate) mod keys;

@@ -7,8 +7,6 @@ mod schedules;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use schedules::render_age;
-
 use crate::context::ConsoleContext;
 use crate::form::FormFields;
 use crate::page_response::page_request;

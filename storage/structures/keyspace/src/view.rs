@@ -21,14 +21,13 @@ mod lifecycle;
 mod notifications;
 mod overflow;
 mod staging;
-mod string_pages;
+pub(crate) mod string_pages;
 
 pub(crate) use collection::{
     CollectionHandle, ITEM_OVERHEAD_BYTES, NamedItems, SWEPT_ITEMS_MIN, item_key_prefix,
 };
 pub(crate) use empty_ranges::ScanDirection;
 pub(crate) use event_log::KeyChange;
-pub(crate) use string_pages::copy_page;
 
 use crate::budget::MemoryCharge;
 use crate::confinement::check_database;

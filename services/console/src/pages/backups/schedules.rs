@@ -1,11 +1,12 @@
 //! The schedules of backups and of restore points, with their last results. They come from the cluster, not from the destination.
 
 use crate::checks::get_json;
+use crate::pages::backup_age::render_age;
 use common::units::format_duration_ms;
 use maud::{Markup, html};
 use serde::Deserialize;
 use serde_json::Value;
-use service_host::html::{Tone, badge, copyable, empty_state, facts};
+use service_host::html::{copyable, empty_state, facts};
 use service_host::{Failure, Host};
 
 /// See the [module](self).
@@ -106,15 +107,5 @@ impl ScheduleJson {
             ("Retention", html! { (keep) }),
             ("Files and topics", html! { @if self.without_files { "left out" } @else { "included" } }),
         ]
-    }
-}
-
-/// The age of the last backup or point.
-pub(crate) fn render_age(age_ms: Option<u64>, is_overdue: bool) -> Markup {
-    match (age_ms.map(format_duration_ms), is_overdue) {
-        (Some(age), false) => badge(Tone::Good, &format!("{age} ago")),
-        (Some(age), true) => badge(Tone::Warning, &format!("{age} ago, overdue")),
-        (None, false) => badge(Tone::Neutral, "never"),
-        (None, true) => badge(Tone::Warning, "never, overdue"),
     }
 }

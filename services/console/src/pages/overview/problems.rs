@@ -4,7 +4,7 @@ use crate::checks::{BackupStatus, ListedProblem, ProblemReport};
 use crate::cluster_view::ClusterView;
 use crate::format::format_count_with_noun;
 use crate::health::HealthSummary;
-use crate::pages::backups::render_age;
+use crate::pages::backup_age::render_age;
 use maud::{Markup, html};
 use service_host::html::{Tone, badge, facts};
 
