@@ -132,8 +132,16 @@ fn simulate(seeds: impl Iterator<Item = u64>, scenario: impl AsyncFn(&SimulatedC
         run(async {
             let cluster = start(seed).await;
             scenario(&cluster).await;
+            wait_out_grace_period(&cluster).await;
             check_nothing_remains(&cluster).await;
         });
+    }
+}
+
+/// A restore releases blobs with the default grace period, which is longer than the simulated nodes' own.
+async fn wait_out_grace_period(cluster: &SimulatedCluster) {
+    if cluster.keys(chunks::SPACE).iter().any(|(key, _)| key.starts_with("garbage/")) {
+        tokio::time::sleep(std::time::Duration::from_millis(chunks::Config::default().grace_ms)).await;
     }
 }
 
@@ -144,6 +152,7 @@ async fn list_versions(cluster: &SimulatedCluster) -> Vec<ListedVersion> {
 
 /// The bytes of all versions, once released blobs are collected.
 async fn read_versions(cluster: &SimulatedCluster) -> Vec<Bytes> {
+    wait_out_grace_period(cluster).await;
     cluster.settle().await;
     let (objects, mut contents) = (cluster.objects(2), Vec::new());
     for version in list_versions(cluster).await {

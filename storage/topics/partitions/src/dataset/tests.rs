@@ -250,11 +250,12 @@ async fn an_interruption_leaks_nothing() {
     for (writes_max, is_abandoned) in (0..8).flat_map(|writes| [(writes, false), (writes, true)]) {
         cluster.append(batch("c")).await;
         cluster.commit("g", 3).await;
+        let keys_before = cluster.purge().await;
         let result = cluster.restore_with(&backup, "t", true, cluster.writer(writes_max)).await;
         let seen = cluster.describe("t").await;
         assert!(seen == "ab g=1" || (result.is_err() && seen == "abc g=3"), "{writes_max}: {seen}");
         if is_abandoned {
-            assert_eq!(cluster.purge().await, 4 + usize::from(seen.contains('c')));
+            assert_eq!(cluster.purge().await, if seen.contains('c') { keys_before } else { 4 });
         }
         cluster.restore(&backup, "t", true).await.unwrap();
         assert_eq!((cluster.purge().await, cluster.describe("t").await.as_str()), (4, "ab g=1"));
