@@ -114,7 +114,7 @@ impl Service for PubSubService {
     }
 
     fn topic_attachment(&self) -> Option<Box<dyn TopicAttachment>> {
-        Some(Box::new(log_store::PubSubAttachment))
+        Some(Box::new(log_store::attachment::PubSubAttachment))
     }
 
     fn offset_keys(&self) -> &'static [OffsetKeys] {

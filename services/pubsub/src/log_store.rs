@@ -3,7 +3,7 @@
 //! A topic that pub/sub has created is its *own*: the settings decide whether it is persistent and what it retains. Any other topic is
 //! always persistent.
 
-mod attachment;
+pub(crate) mod attachment;
 mod backlog;
 mod group;
 mod keys;
@@ -12,7 +12,6 @@ mod offsets;
 mod restore;
 mod retention;
 
-pub(crate) use attachment::PubSubAttachment;
 pub(crate) use keys::{GroupKeys, encode_pending, position_key};
 pub(crate) use offsets::OFFSET_KEYS;
 

@@ -57,6 +57,11 @@ impl Cli {
         Self { flags: vec!["--nodes".to_owned(), nodes.to_owned()], subcommand: None, folder: ".".into() }
     }
 
+    /// For commands that take no `--nodes`.
+    pub fn offline() -> Self {
+        Self { flags: Vec::new(), subcommand: None, folder: ".".into() }
+    }
+
     pub fn with_token_file(mut self, file: &str) -> Self {
         self.flags.extend(["--token-file".to_owned(), file.to_owned()]);
         self

@@ -92,6 +92,8 @@ async fn a_prefix_of_keys_returns() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_subtree_of_znodes_returns() {
     let (node, mut session) = start(&[]).await;
+    // Only the history has a deleted znode's last sequence number.
+    node.tree().execute(&TreeCommand::SetRetention(0)).await.unwrap();
     for (path, flags) in [("/a", 0), ("/a/q", 0), ("/a/q/n", SEQUENTIAL), ("/a/q/e", EPHEMERAL), ("/a/qq", 0)]
     {
         session.succeed(create(path, "", flags)).await;
@@ -174,6 +176,7 @@ async fn a_rewind_is_atomic_and_can_be_undone() {
 async fn a_large_rewind_keeps_the_hierarchy() {
     let (node, mut session) = start(&[]).await;
     let (tree, top) = (node.tree(), format!("/{}", "a".repeat(4_000)));
+    tree.execute(&TreeCommand::SetRetention(0)).await.unwrap();
     let empty = tree.state().await.unwrap().revision;
     for (path, flags) in [(&top[..], 0), ("/live", 0), ("/live/e", EPHEMERAL)] {
         session.succeed(create(path, "", flags)).await;

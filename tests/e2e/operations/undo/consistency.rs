@@ -3,9 +3,7 @@
 mod bank;
 mod recorder;
 
-use crate::support::{
-    ClusterExt, MIB, NodeExt, RunExt, ShapeExt, chunks_of, content, one_node, put_file, until, until_some,
-};
+use crate::support::{ClusterExt, MIB, RunExt, ShapeExt, chunks_of, content, one_node, put_file, until};
 use bank::{Bank, TellerState, account};
 use client::{Operation, WritePrecondition};
 use futures_util::{StreamExt, stream};
@@ -20,11 +18,6 @@ const PARALLEL_RESTORES: usize = 3;
 
 /// A point is dated while writes are paused, so only rounding separates its date from its instant.
 const DATE_ERROR_MS: u64 = 1;
-
-/// During the outage, these keys are written again and again.
-const HOT_KEYS: usize = 30;
-const HOT_KEY_BYTES: usize = 4_000;
-const HOT_WRITES: usize = 1_200;
 
 /// Each encrypted point restores into a new cluster, with every write that was acknowledged before it and no part of a later one. Points
 /// continue after an outage of the destination, shard moves, and kills of nodes and of the recorder. Compaction changes none that it keeps.
@@ -60,14 +53,43 @@ async fn every_point_restores_consistently() {
     }
 }
 
+/// The keys fit the node's memory, but not twice. So it drops the changes that wait for an unreachable destination, takes every write, and
+/// the next point has them all.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_outage_takes_no_memory_from_keys() {
+    const KEYS: usize = 18_000;
+    let cluster = start(one_node().with(&["memory_bytes_max=201326592"])).await;
+    let (client, recorder) = (cluster.client().await, Recorder::start(&cluster));
+    recorder.await_point("the start").await;
+    recorder.set_reachable(false);
+    let put =
+        |number: usize| Operation::put(number.to_string() + &".".repeat(4_000), "", WritePrecondition::Any);
+    for first in (0..KEYS).step_by(100) {
+        until("the node takes the keys", async || {
+            client.batch((first..first + 100).map(put)).await.iter().all(Result::is_ok)
+        })
+        .await;
+    }
+    until("the node reports the dropped changes", async || {
+        cluster.nodes()[0].log().contains("lacked the memory")
+    })
+    .await;
+    recorder.set_reachable(true);
+    recorder.await_point("the outage").await;
+    let flags = format!("--at latest --passphrase-file {}", recorder.passphrase_file);
+    let preview = format!("restore {} {flags} --space default --replace --dry-run", recorder.destination);
+    let totals = cluster.cli().text(&preview).await;
+    assert!(totals.starts_with("0 created, 0 changed, 0 deleted"), "{totals:.500}");
+}
+
 async fn start(shape: Shape) -> Cluster {
     let services = ["services.files.enabled=true", "services.topics.enabled=true"];
     Cluster::start(shape.with(&services).with_fast_elections().with_few_shards()).await
 }
 
-/// Meanwhile the nodes free a deleted file, and their pending changes grow with the changed keys, not with the writes.
+/// Meanwhile the nodes free a deleted file.
 async fn unplug_destination(cluster: &Cluster, bank: &Bank, recorder: &Recorder) {
-    let (api, client) = (cluster.api(1), cluster.connect().await);
+    let api = cluster.api(1);
     put_file(&api, "doomed", &content(1, MIB)).await;
     recorder.await_point("the start").await;
     recorder.await_point("the first point").await;
@@ -82,33 +104,12 @@ async fn unplug_destination(cluster: &Cluster, bank: &Bank, recorder: &Recorder)
             .contains(&recorder.destination)
     })
     .await;
-    let before = sample_memory_bytes(cluster).await;
     api.call("DELETE /v1/files/photos/doomed", "").await;
-    let put =
-        |number: usize| Operation::put(format!("{number:.<HOT_KEY_BYTES$}"), "hot", WritePrecondition::Any);
-    for _ in 0..HOT_WRITES / HOT_KEYS {
-        assert!(client.batch((0..HOT_KEYS).map(put)).await.iter().all(Result::is_ok));
-    }
     until("the deleted file's chunks are collected", async || !chunks.iter().any(|chunk| chunk.exists()))
         .await;
-    let grown_bytes = sample_memory_bytes(cluster).await.saturating_sub(before);
-    assert!(
-        grown_bytes < (HOT_WRITES * HOT_KEY_BYTES / 2) as u64,
-        "the nodes have grown by {grown_bytes} bytes"
-    );
     bank.await_moves().await;
     recorder.set_reachable(true);
     recorder.await_point("the outage").await;
-}
-
-/// The sum of the nodes' next samples of the memory that includes pending changes. The tellers make each sample differ from the last.
-async fn sample_memory_bytes(cluster: &Cluster) -> u64 {
-    let samples = cluster.nodes().iter().map(async |node| {
-        let read = async || node.api().get("/metrics").await.sample("flotilla_memory_unevictable_bytes");
-        let stale = read().await;
-        until_some("a node samples its memory", async || Some(read().await).filter(|it| *it != stale)).await
-    });
-    futures_util::future::join_all(samples).await.into_iter().sum()
 }
 
 async fn move_and_kill(cluster: &mut Cluster, bank: &Bank, recorder: &mut Recorder, dice: &mut Dice) {

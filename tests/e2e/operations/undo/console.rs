@@ -1,7 +1,8 @@
 //! The console's preview of a restore.
 
-use crate::support::ClusterExt;
-use crate::support::{SecuredCluster, Shell, certify, configure_tls, one_node, until, until_some};
+use crate::support::{
+    ClusterExt, SecuredCluster, Shell, certify, configure_tls, one_node, until, until_some,
+};
 use client::Credentials;
 use serde_json::json;
 use service_host::html::url_encode;

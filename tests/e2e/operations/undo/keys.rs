@@ -64,14 +64,13 @@ async fn the_whole_cluster_goes_back() {
     let cluster = Cluster::start(one_node()).await;
     let (client, cli, backup) = (cluster.client().await, cluster.cli(), cluster.path("backup"));
     run_all(&cluster, "space create lost --keys-max 7; space create shut; kv put k old --space lost; kv put k old --space shut").await;
-    run_all(&cluster, &format!("schedule create earlier --every 1d -- true; backup {backup}")).await;
+    let schedule = cluster.cli().subcommand("schedule");
+    schedule.expect(0, "create earlier --every 1d -- true").await;
+    cli.expect(0, &["backup", &backup]).await;
     run_all(&cluster, "space delete lost --yes; kv put k new --space shut; space set shut --access closed")
         .await;
-    run_all(
-        &cluster,
-        "space create later; kv put k new --space later; schedule create later --every 1d -- true",
-    )
-    .await;
+    run_all(&cluster, "space create later; kv put k new --space later").await;
+    schedule.expect(0, "create later --every 1d -- true").await;
 
     assert!(cli.text(&format!("restore {backup} --replace --dry-run")).await.contains("space shut\tk"));
     assert!(client.space("shut").get("k").await.is_err());

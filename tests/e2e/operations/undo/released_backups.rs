@@ -3,7 +3,7 @@
 //! Each `golden/vN/backups.tar.gz` has a full backup and an incremental one on top of it. Never rewrite them with a later build.
 
 use crate::support::zookeeper::{self, ZooKeeperConnection};
-use crate::support::{Cli, ClusterExt, NodeExt, RedisConnection, RunExt, flotilla, one_node, output};
+use crate::support::{Cli, ClusterExt, NodeExt, RedisConnection, RunExt, one_node};
 use serde_json::Value;
 use tests::Cluster;
 
@@ -33,12 +33,7 @@ impl RestoreNode {
     }
 
     async fn inspect(&self, line: &str) -> String {
-        let mut command = flotilla();
-        let run =
-            output(command.current_dir(self.cluster.directory()).arg("inspect-backup").args(line.split(' ')))
-                .await;
-        assert_eq!(run.code(), Some(0), "{line}: {}", run.all_text());
-        run.text()
+        Cli::offline().in_folder(self.cluster.directory()).text(&format!("inspect-backup {line}")).await
     }
 
     /// The names and sizes of all items in the samples' datasets.

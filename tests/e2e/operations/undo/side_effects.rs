@@ -2,7 +2,9 @@
 
 use super::keys::run_all;
 use crate::operations::restore::waiting;
-use crate::support::{Cli, ClusterExt, RunExt, SecuredCluster, in_time, one_node, put_file};
+use crate::support::{
+    Cli, ClusterExt, RunExt, SecuredCluster, in_time, one_node, put_file, start_with_service,
+};
 use serde_json::json;
 use std::sync::Arc;
 use tests::Cluster;
@@ -22,7 +24,10 @@ async fn a_wrong_replace_can_be_undone() {
     cli.run(&restore).await.expect(2, &["No later restore point"]);
 
     cli.expect(0, &format!("restore-point record {late} --count 1")).await;
-    cli.run(&format!("inspect-backup diff {bare} {late} --to latest")).await.expect(0, &["are not compared"]);
+    Cli::offline()
+        .run(&format!("inspect-backup diff {bare} {late} --to latest"))
+        .await
+        .expect(0, &["are not compared"]);
     cli.run(&format!("{restore} --yes")).await.expect(0, &["To undo this restore", "late/point-", ".pinned"]);
     api.get("/v1/files/photos/later").await.expect(404);
     assert!(!cli.text("topic list").await.contains("orders"));
@@ -88,16 +93,16 @@ async fn a_late_run_removes_only_its_own_checkpoint() {
 #[tokio::test(flavor = "multi_thread")]
 async fn empty_spaces_of_services_are_not_listed() {
     let cluster = Cluster::start(one_node()).await;
-    let (cli, backup) = (cluster.cli(), cluster.path("backup"));
+    let backup = cluster.path("backup");
     run_all(&cluster, &format!("kv put k v; space create unused; space create chat; backup {backup}")).await;
-    let listed = cli.text(&format!("inspect-backup list {backup}")).await;
+    let listed = Cli::offline().text(&format!("inspect-backup list {backup}")).await;
     assert!(listed.contains("unused") && !listed.contains("chat"), "{listed}");
 }
 
 /// Others create persistent topics during the restore of a key. If that fails, it says how restore points continue.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unfinished_part_does_not_stop_publishers() {
-    let cluster = Cluster::start(one_node()).await;
+    let (cluster, _ports) = start_with_service(one_node(), "pubsub").await;
     let (cli, backup, barrier) = (cluster.cli(), cluster.path("backup"), Arc::new(Barrier::new(2)));
     run_all(&cluster, &format!("kv put k old; backup {backup}; kv delete k")).await;
     let node = waiting(&cluster.seeds()[0], "POST /v1/services/pauses", &barrier).await;

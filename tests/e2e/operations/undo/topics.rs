@@ -1,7 +1,9 @@
 //! A topic goes back while a Kafka consumer or a stream job reads it.
 
 use crate::support::kafka::{EncodedFields, RawClient, take_string};
-use crate::support::{ClusterExt, NodeExt, RunExt, ScratchDir, SecuredCluster, Shell, one_node, until_some};
+use crate::support::{
+    Cli, ClusterExt, NodeExt, RunExt, ScratchDir, SecuredCluster, Shell, one_node, until_some,
+};
 use bytes::Buf;
 use serde_json::{Value, json};
 
@@ -33,7 +35,9 @@ async fn a_topic_comes_back_with_its_offsets() {
     append("two", 1).await;
     cli.expect(0, &["backup", &backup]).await;
     append("later", 3).await;
-    let printed = cli.expect(0, &["inspect-backup", "get", &backup, "--topic", "orders", "--key", "0"]).await;
+    let printed = Cli::offline()
+        .expect(0, &["inspect-backup", "get", &backup, "--topic", "orders", "--key", "0"])
+        .await;
     assert!(printed.text().lines().nth(1).is_some_and(|line| line.contains(r#""value":"two""#)));
 
     let group = || EncodedFields::default().string("g");
@@ -75,6 +79,7 @@ async fn a_topic_comes_back_with_its_offsets() {
 #[tokio::test(flavor = "multi_thread")]
 async fn stream_jobs_follow_their_topic_back() {
     let mut node = SecuredCluster::prepare(&one_node().with_fast_elections()).await;
+    node.cluster.node(1).enable("pubsub");
     node.start_all().await;
     let (api, cli, backup, folder) =
         (node.api(1), node.cli(), node.cluster.path("backup"), ScratchDir::new());

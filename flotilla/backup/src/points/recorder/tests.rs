@@ -395,6 +395,20 @@ fn a_continuous_copy_is_aborted_first() {
     assert!(machine.backup_next(COPY, 1).is_err() && machine.backup_next(other, 1).is_ok());
 }
 
+/// Pending changes grow with the changed keys, not with the writes.
+#[test]
+fn rewrites_of_a_key_do_not_accumulate() {
+    let mut cluster = RecordedCluster::new(5);
+    while cluster.fetch_chunks(300) {}
+    let [idle, once, often] = [0, 1, 1_000].map(|writes| {
+        for _ in 0..writes {
+            cluster.set_key(SpaceId::DEFAULT, &[b'k'; 1_000], Some(b"hot"), KeyExpiry::Forever);
+        }
+        cluster.groups.machines.iter().map(kvserver::machine::KvMachine::continuous_copy_bytes).sum::<u64>()
+    });
+    assert!(idle < once && once == often, "{idle}, {once}, {often}");
+}
+
 /// The memory monitor frees the recorder's pending changes, and no other copy.
 #[test]
 fn evicting_a_continuous_copy_frees_its_changes() {
