@@ -141,7 +141,7 @@ fn simulate(seeds: impl Iterator<Item = u64>, scenario: impl AsyncFn(&SimulatedC
 /// A restore releases blobs with the default grace period, which is longer than the simulated nodes' own.
 async fn wait_out_grace_period(cluster: &SimulatedCluster) {
     if cluster.keys(chunks::SPACE).iter().any(|(key, _)| key.starts_with("garbage/")) {
-        tokio::time::sleep(std::time::Duration::from_millis(chunks::Config::default().grace_ms)).await;
+        tokio::time::advance(std::time::Duration::from_millis(chunks::Config::default().grace_ms)).await;
     }
 }
 
@@ -351,6 +351,7 @@ fn a_bucket_is_deleted_and_created() {
             .await;
         assert_eq!(objects.bucket("bucket").await, Err(Error::NoSuchBucket));
         objects.sweep().await.unwrap();
+        wait_out_grace_period(cluster).await;
         cluster.check_no_blob_remains().await;
 
         restore.source.items = ItemFilter::Exact(b"a".to_vec());

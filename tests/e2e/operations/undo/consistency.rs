@@ -3,7 +3,7 @@
 mod bank;
 mod recorder;
 
-use crate::support::{ClusterExt, MIB, RunExt, ShapeExt, chunks_of, content, one_node, put_file, until};
+use crate::support::{Cli, ClusterExt, MIB, RunExt, ShapeExt, chunks_of, content, one_node, put_file, until};
 use bank::{Bank, TellerState, account};
 use client::{Operation, WritePrecondition};
 use futures_util::{StreamExt, stream};
@@ -41,7 +41,7 @@ async fn every_point_restores_consistently() {
         points = scenario => points,
         () = Box::pin(bank.run_tellers()) => unreachable!("the tellers never stop"),
     };
-    cluster.flotilla(1, &["backup", "check", &recorded[0].folder]).await.expect(1, &["passphrase"]);
+    Cli::offline().run(&["backup", "check", &recorded[0].folder]).await.expect(1, &["passphrase"]);
     cluster.kill_all().await;
 
     let before = restore_each(&recorded, &bank, &recorder).await;

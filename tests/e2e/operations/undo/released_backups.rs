@@ -3,7 +3,7 @@
 //! Each `golden/vN/backups.tar.gz` has a full backup and an incremental one on top of it. Never rewrite them with a later build.
 
 use crate::support::zookeeper::{self, ZooKeeperConnection};
-use crate::support::{Cli, ClusterExt, NodeExt, RedisConnection, RunExt, one_node};
+use crate::support::{Cli, ClusterExt, NodeExt, RedisConnection, one_node};
 use serde_json::Value;
 use tests::Cluster;
 

@@ -101,7 +101,7 @@ async fn stream_jobs_follow_their_topic_back() {
             assert_eq!(total.await, expected, "{name}");
         }
     };
-    api.call("PUT /v1/pubsub/settings/orders", "{}").await;
+    api.call("PUT /v1/pubsub/settings/orders", json!({})).await;
     publish(1).await;
     for (name, topic) in jobs {
         let job = json!({

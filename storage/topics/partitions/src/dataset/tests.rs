@@ -25,8 +25,8 @@ use std::sync::{Arc, OnceLock};
 const SPACES: &[&str] = &[SPACE, OFFSETS_SPACE];
 const COMMITTED_PRODUCER: i64 = 2;
 
-/// Hands out a client that creates spaces.
-struct IdleService(Arc<OnceLock<Client>>);
+/// Hands out a client that creates spaces, and one that does not.
+struct IdleService(Arc<OnceLock<(Client, Client)>>);
 
 impl Service for IdleService {
     fn name(&self) -> &'static str {
@@ -38,7 +38,7 @@ impl Service for IdleService {
     }
 
     fn parts(&self, host: &Host) -> Parts {
-        self.0.get_or_init(|| host.space());
+        self.0.get_or_init(|| (host.space(), host.client().clone()));
         Parts::new()
     }
 }
@@ -56,8 +56,9 @@ impl TopicAttachment for FakeCoordinator {
 }
 
 struct TestCluster {
-    node: EmbeddedNode,
+    _node: EmbeddedNode,
     client: Client,
+    reader: Client,
     log: Log,
     /// The topic that is backed up.
     source: &'static str,
@@ -81,8 +82,10 @@ impl TestCluster {
         let slot = Arc::new(OnceLock::new());
         let node =
             EmbeddedNode::start(Box::new(IdleService(slot.clone())), EmbeddedNodeOptions::default()).await;
-        let client = slot.get().unwrap().space(SPACE);
-        let cluster = Self { log: Log::new(&client, &node.client, None), node, client, source: "t" };
+        let (founder, reader) = slot.get().unwrap().clone();
+        let client = founder.space(SPACE);
+        let cluster =
+            Self { log: Log::new(&client, &reader, None), _node: node, client, reader, source: "t" };
         cluster.log.create_topic("t", partitions, TopicConfig::default()).await.unwrap();
         cluster.append(batch("a")).await;
         cluster.append(batch("b")).await;
@@ -181,7 +184,7 @@ impl TestCluster {
     /// Does the nodes' purge, and counts the keys that remain of partitions.
     async fn purge(&self) -> usize {
         let store =
-            LogStore::new(&self.client, &self.node.client, None, rand::make_rng(), RequestMemory::default());
+            LogStore::new(&self.client, &self.reader, None, rand::make_rng(), RequestMemory::default());
         purge_deleted_topics(&store, self.log.groups()).await.unwrap();
         let mut count = 0;
         for prefix in [keys::DATA, keys::HEADS, keys::TAILS, keys::STAGED] {
@@ -233,7 +236,7 @@ async fn a_shard_from_before_a_restore_is_reported() {
         .commit()
         .await
         .unwrap();
-    let store = LogStore::new(client, &cluster.node.client, None, rand::make_rng(), RequestMemory::default());
+    let store = LogStore::new(client, &cluster.reader, None, rand::make_rng(), RequestMemory::default());
     let lost =
         service_host::LostShards::new([proto::shard_of(head.as_bytes(), 256)].into_iter().collect(), 256);
     let notes = crate::lost_shards::repair(&store, &lost).await.unwrap().concat();
@@ -250,12 +253,11 @@ async fn an_interruption_leaks_nothing() {
     for (writes_max, is_abandoned) in (0..8).flat_map(|writes| [(writes, false), (writes, true)]) {
         cluster.append(batch("c")).await;
         cluster.commit("g", 3).await;
-        let keys_before = cluster.purge().await;
         let result = cluster.restore_with(&backup, "t", true, cluster.writer(writes_max)).await;
         let seen = cluster.describe("t").await;
         assert!(seen == "ab g=1" || (result.is_err() && seen == "abc g=3"), "{writes_max}: {seen}");
         if is_abandoned {
-            assert_eq!(cluster.purge().await, if seen.contains('c') { keys_before } else { 4 });
+            assert_eq!(cluster.purge().await, 4 + usize::from(seen.contains('c')));
         }
         cluster.restore(&backup, "t", true).await.unwrap();
         assert_eq!((cluster.purge().await, cluster.describe("t").await.as_str()), (4, "ab g=1"));
