@@ -16,7 +16,7 @@ pub(super) async fn run_all(cluster: &Cluster, lines: &str) {
 }
 
 async fn records(client: &Client) -> Vec<Record> {
-    client.scan(Range::default()).collect(usize::MAX).await.unwrap()
+    client.scan(Range::default()).collect(usize::MAX).await.expect("the cluster answers")
 }
 
 async fn listing(client: &Client) -> String {

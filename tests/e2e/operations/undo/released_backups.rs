@@ -39,7 +39,7 @@ impl RestoreNode {
     /// The names and sizes of all items in the samples' datasets.
     async fn list_items(&self, backup: &str, samples: &[SampleItem]) -> Vec<[Value; 3]> {
         let lines = self.inspect(&format!("list {backup} {} --output json", selection_flags(samples))).await;
-        let items = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+        let items = lines.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
         let contents = items.filter(|item| item["is_metadata"] == false);
         contents.map(|item| ["dataset", "name", "bytes"].map(|field| item[field].clone())).collect()
     }
@@ -55,7 +55,15 @@ impl RestoreNode {
                 format!("{:?}", connection.succeed(zookeeper::get(item, false)).await)
             }
             ("--tree", _) => {
-                let entry = self.cluster.client().await.tree(dataset).unwrap().get(item).await.unwrap();
+                let entry = self
+                    .cluster
+                    .client()
+                    .await
+                    .tree(dataset)
+                    .expect("a valid name")
+                    .get(item)
+                    .await
+                    .expect("the cluster answers");
                 entry.expect(item).value.escape_ascii().to_string()
             }
             _ => {
