@@ -4,8 +4,9 @@
 `growth` alternates between a cluster of 100,000 keys and one of 1,000,000, with 1,000 changes before each point. It exits with 1
 if a point's median time or stored bytes more than double, or if a pause exceeds 100 ms.
 
-`puts` alternates loads with and without a recorder. It exits with 1 if points cost more than 5% of the puts, or if a pause
-exceeds 100 ms. It needs a build with the feature `bench`. Points come every 10 s; --every=60 measures the default schedule.
+`puts` loads two clusters at once, so that a change in the machine's speed affects both. They take turns in having a recorder.
+Its own CPU time slows both, so its share is deducted. The script exits with 1 if points cost more than 5% of the puts, or if a
+pause exceeds 100 ms. It needs the feature `bench`. Points come every 10 s; --every=60 measures the default schedule.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import signal
 import sys
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
@@ -40,7 +42,7 @@ class Recorder:
         flags = [f"--every={every_s}s", "--output=json", f"--nodes={cluster.address('http')}"]
         with self.output.open("w") as output:
             words = [cluster.binary, "restore-point", "record", str(sandbox.folder / "points"), *flags]
-            sandbox.start(*words, stdout=output, stop_signal=signal.SIGINT)
+            self.pid: int = sandbox.start(*words, stdout=output, stop_signal=signal.SIGINT).pid
 
     def points(self) -> list[dict[str, Any]]:
         return [json.loads(line) for line in self.output.read_text().split("\n")[:-1]]
@@ -116,31 +118,34 @@ def key_flags(options: argparse.Namespace) -> list[str]:
     return [f"--keys={options.hot_keys}", f"--value-bytes={options.value_bytes}"]
 
 
-def run_puts_with_points(cluster: harness.Cluster, options: argparse.Namespace, every_s: int) -> Row:
-    """The load lasts for one interval after its warm-up, and the next point is due early in that time."""
-    with recording(cluster, every_s) as recorder:
+def compare_puts(recorded: harness.Cluster, other: harness.Cluster, options: argparse.Namespace) -> Row:
+    """The loads last for one interval after their warm-up, and the next point is due early in that time."""
+    every_s = options.every or 10
+    with recording(recorded, every_s) as recorder, ThreadPoolExecutor() as pool:
         time.sleep(max(0, every_s / 2 - recorder.points()[0]["duration_ms"] / 1000))
-        row = run_puts(cluster, options, every_s)
+        own_s, nodes_s = harness.cpu_seconds(recorder.pid), recorded.cpu_seconds()
+        beside, alone = pool.map(lambda cluster: run_puts(cluster, options, every_s), (recorded, other))
+        own_share = (harness.cpu_seconds(recorder.pid) - own_s) / (recorded.cpu_seconds() - nodes_s)
         if not (points := recorder.points()[1:]):
             raise AssertionError("no point ended during the load")
-    return row | {name: max(point[name] for point in points) for name in ("changes", "duration_ms", "pause_ms")}
+    return {
+        "puts_per_s_without_points": alone["ops_per_s"],
+        **{f"{name}_percent": 100 * beside[name] / alone[name] for name in alone},
+        "recorder_cpu_percent": 100 * own_share,
+        "cost_percent": 100 * (1 - beside["ops_per_s"] / alone["ops_per_s"] + own_share),
+        **{name: max(point[name] for point in points) for name in ("changes", "duration_ms", "pause_ms")},
+    }
 
 
 def measure_puts(stack: ExitStack, options: argparse.Namespace) -> bool:
-    cluster, every_s = start_cluster(stack, options.binary, options.port), options.every or 10
-    import_keys(cluster, range(options.keys), options.value_bytes)
-    cluster.command("bench", "load", *key_flags(options), "--fill")
-    alone: list[Row] = []
-    beside: list[Row] = []
-    for number in range(options.rounds):
-        for rows, run in [(alone, run_puts), (beside, run_puts_with_points)][:: -1 if number % 2 else 1]:
-            wait_until_idle(cluster)
-            rows.append(run(cluster, options, every_s))
-    summarise("without points", alone)
-    summarise(f"with a point every {every_s} s", beside)
-    shares = [{name: 100 * other[name] / one[name] for name in one} for one, other in zip(alone, beside, strict=True)]
-    share = summarise("with points, in % of the same round without", shares)
-    return share["ops_per_s"] >= 95 and max(row["pause_ms"] for row in beside) <= PAUSE_MS_MAX
+    clusters = [start_cluster(stack, options.binary, options.port + offset) for offset in (0, 6)]
+    for cluster in clusters:
+        import_keys(cluster, range(options.keys), options.value_bytes)
+        cluster.command("bench", "load", *key_flags(options), "--fill")
+        wait_until_idle(cluster)
+    rows = [compare_puts(clusters[turn % 2], clusters[1 - turn % 2], options) for turn in range(options.rounds)]
+    cost_percent = summarise("with points", rows)["cost_percent"]
+    return cost_percent <= 5 and max(row["pause_ms"] for row in rows) <= PAUSE_MS_MAX
 
 
 def main() -> int:
