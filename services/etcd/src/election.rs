@@ -169,6 +169,8 @@ async fn read_leader(
         .into_iter()
         .fold(RangeOptions::default(), RangeOptions::at_position);
     let read = call.tree.range(KeyRange::Prefix(prefix), options).await?;
+    // The read may have waited past a revocation.
+    check_may_read(call, prefix).await?;
     Ok((read.entries.into_iter().min_by_key(|entry| entry.counters.created), read.state))
 }
 

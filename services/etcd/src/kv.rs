@@ -54,10 +54,8 @@ pub(crate) async fn range(
     let reading = pin!(call.read(request.serializable, |tree| range::read(tree, &request, None)));
     match read_whole(responses, WHOLE_RANGE_BYTES_MAX, reading).await? {
         Some(((response, revision), memory)) => {
-            if request.serializable {
-                // The replica may have caught up since the first check, past a revocation.
-                permissions::check_range(call, &request).await?;
-            }
+            // The keys may be newer than a revocation that followed the first check: a read waits for memory, and a replica catches up.
+            permissions::check_range(call, &request).await?;
             responses.send_reserved(RangeResponse { header: call.header(revision), ..response }, memory).await
         }
         None => Box::pin(stream_range(call, &request, responses)).await,

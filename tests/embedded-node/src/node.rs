@@ -42,6 +42,8 @@ pub struct EmbeddedNode {
     pub address: String,
     pub admin_token: Option<String>,
     pub client: Client,
+    /// The service's. A test that reserves it makes requests wait.
+    pub request_memory: RequestMemory,
     service: &'static str,
     /// That of the node, and that of its clients.
     authorities: Option<[TemporaryAuthority; 2]>,
@@ -74,13 +76,14 @@ impl EmbeddedNode {
             }
         }
         let (is_cut_off, cut_off_signal) = watch::channel(false);
+        let request_memory = match options.memory_bytes_max {
+            0 => RequestMemory::default(),
+            limit => RequestMemory::for_limit(limit),
+        };
         let environment = HostEnvironment::default()
             .with_custom_settings([(name.to_owned(), custom)].into())
             .with_cut_off_signal(cut_off_signal)
-            .with_request_memory(match options.memory_bytes_max {
-                0 => RequestMemory::default(),
-                limit => RequestMemory::for_limit(limit),
-            });
+            .with_request_memory(request_memory.clone());
 
         let mut parts =
             NodeDependencies { disk: Some(Arc::new(SimulatedDisk::new())), ..NodeDependencies::default() };
@@ -106,6 +109,7 @@ impl EmbeddedNode {
             address,
             admin_token,
             client,
+            request_memory,
             service: name,
             authorities,
             is_cut_off,

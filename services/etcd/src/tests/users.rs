@@ -1,6 +1,9 @@
 //! Users, roles and their rights.
 
+use crate::auth::record::{ENFORCEMENT_DELAY, UserDirectoryRecord};
 use crate::messages::PutRequest;
+use access::MemoryClass;
+use access::etcd::EtcdAuthChange;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use embedded_node::etcd::{Gateway, all_keys, text};
 use embedded_node::{EmbeddedNode, EmbeddedNodeOptions, grpc};
@@ -106,6 +109,34 @@ async fn changes_take_effect_at_once() {
     );
 }
 
+/// A range that waits for memory does not return what was written after its user had lost the right to read it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiting_range_does_not_read_past_a_revocation() {
+    let (node, anonymous) = super::start(&[]).await;
+    enable(&anonymous).await;
+    let app = log_in(&anonymous, "app").await;
+    let account = node.request_memory.account("other reads", MemoryClass::Read);
+    let all_memory = account.reserve_without_deadline(account.bytes_max()..=account.bytes_max()).await;
+    let revoking = async {
+        test_support::until("the range waits", async || {
+            node.request_memory.usage().iter().any(|it| it.name == "etcd responses" && it.waiting > 0)
+        })
+        .await;
+        // Calls at the port could wait for memory too.
+        let record = UserDirectoryRecord::new(&node.client, "etcd", client::Consistency::Linearizable);
+        let stored = record.read().await.unwrap();
+        let mut directory = record.decode(stored.as_ref()).unwrap();
+        directory.apply(EtcdAuthChange::RevokeRole { user: "app", role: "app" }).unwrap();
+        assert!(record.replace(stored.as_ref(), &directory).await.unwrap());
+        tokio::time::sleep(ENFORCEMENT_DELAY).await;
+        node.tree().put("a", "secret").await.unwrap();
+        drop(all_memory);
+    };
+    let reading = app.refusal("kv/range", json!({"key": "a", "range_end": "c"}));
+    let ((code, _), ()) = tokio::join!(reading, revoking);
+    assert_eq!(code, 7);
+}
+
 /// Where tokens are required, a certificate names a user, a token keeps its rights, and disabling admits nobody new.
 #[tokio::test(flavor = "multi_thread")]
 async fn users_combine_with_tokens_and_certificates() {
@@ -153,7 +184,7 @@ async fn lost_users_do_not_open_the_tree() {
     let (node, anonymous) = super::start(&[]).await;
     enable(&anonymous).await;
     node.client.space(access::ETCD_USERS_SPACE).delete("{etcd}").await.unwrap();
-    tokio::time::sleep(crate::auth::record::ENFORCEMENT_DELAY).await;
+    tokio::time::sleep(ENFORCEMENT_DELAY).await;
     assert_eq!(anonymous.refusal("kv/range", all_keys()).await.0, 3);
     assert!(node.http("GET /v1/services/data", "").await.1.contains("space delete flotilla-etcd-auth"));
     assert_eq!(node.http("DELETE /v1/spaces/flotilla-etcd-auth", "").await.0, 200);
