@@ -298,7 +298,7 @@ impl<'a> PartRestore<'a> {
         let writer =
             PartWriter::new(self.context, &self.backup, run, run.target(&self.client, gap), progress).await?;
         for changes in &comparison.datasets {
-            let is_outdated = Cell::new(false);
+            let is_outdated = Cell::new(automations::has_automation(&changes.pair, &self.cluster).await?);
             retry_while_full(timeout, || {
                 self.apply_dataset(changes, is_outdated.replace(true), &writer, shift_ms.cast_signed())
             })
@@ -307,7 +307,7 @@ impl<'a> PartRestore<'a> {
         Ok(())
     }
 
-    /// The changes are outdated once an attempt has applied some.
+    /// The changes are outdated once an attempt has applied some, or if an automation has run since the comparison.
     async fn apply_dataset(
         &self,
         changes: &DatasetChanges,

@@ -51,6 +51,27 @@ async fn a_part_leaves_no_automation_paused() {
     cli.run(&format!("{restore} other --paused")).await.expect(0, &["Automations stay paused"]);
 }
 
+/// What changes in an automation's space after the comparison, but before the pause, goes back too.
+#[tokio::test(flavor = "multi_thread")]
+async fn changes_before_the_pause_go_back() {
+    let cluster = Cluster::start(one_node()).await;
+    let (cli, backup, schedule) =
+        (cluster.cli(), cluster.path("backup"), cluster.cli().subcommand("schedule"));
+    schedule.expect(0, "create earlier --every 1d -- true").await;
+    cli.expect(0, &["backup", &backup]).await;
+    let barrier = Arc::new(Barrier::new(2));
+    let node = waiting(&cluster.seeds()[0], "POST /v1/services/pauses", &barrier).await;
+    let (delayed, restore) = (Cli::new(&node), format!("restore {backup} --space schedule --replace --yes"));
+    let (ended, ()) = tokio::join!(delayed.run(&restore), async {
+        in_time(barrier.wait()).await;
+        schedule.expect(0, "create later --every 1d -- true").await;
+        barrier.wait().await;
+    });
+    ended.expect(0, &[]);
+    let schedules = cli.text("schedule list").await;
+    assert!(schedules.contains("earlier") && !schedules.contains("later"), "{schedules}");
+}
+
 /// A deleted application's data returns, and the restore names the command for the rest.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_application_returns() {
