@@ -47,7 +47,7 @@ pub struct RestorePointSchedule {
     pub destination: String,
     /// The time between two points.
     pub interval_ms: u64,
-    /// A [`PointRetention`](crate::PointRetention); `None` for the default. The sender checks it, so that replicas of different builds
+    /// A [`PointRetention`](crate::PointRetention); `None` for the folder's. The sender checks it, so that replicas of different builds
     /// cannot disagree.
     pub keep: Option<String>,
     /// Whether the points leave out files, topics, logs and metrics.

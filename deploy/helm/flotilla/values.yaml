@@ -92,5 +92,5 @@ backup:
 restorePoints:
   enabled: false
   every: 1m
-  # A retention rule, as for `flotilla restore-point record --keep`; empty for its default.
+  # A retention rule, as for `flotilla restore-point record --keep`; empty for the folder's last rule.
   keep: ""

@@ -106,6 +106,9 @@ pub struct BackupManifest {
     /// `None` unless it is a restore point.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) point: Option<PointPosition>,
+    /// The retention rule of a restore point's recorder. The next recorder continues with it, unless it is given another.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) retention: Option<String>,
     /// Whether it was taken `--without-files`; `None` if that was not recorded, as by earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) without_files: Option<bool>,

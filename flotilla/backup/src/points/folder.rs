@@ -24,7 +24,7 @@ pub(super) const POINT_CHAIN_MAX: usize = 2 * CHAIN_TARGET;
 /// See the module.
 pub(crate) struct PointFolder {
     catalog: PointCatalog,
-    rule: PointRetention,
+    pub(super) rule: PointRetention,
     pub(super) interval: Duration,
     pub(super) observer: Arc<dyn Observer>,
 }
@@ -41,21 +41,22 @@ pub(crate) struct NewPoint {
 }
 
 impl PointFolder {
-    /// Opens or creates the folder.
+    /// Opens or creates the folder. Without a `rule`, that of its latest point holds: the default could remove points that it keeps.
     ///
     /// # Errors
     /// [`Error::Invalid`] if its points are of another cluster, or have another passphrase.
     pub(crate) fn open(
         path: &BackupPath,
         cluster_id: Option<&str>,
-        rule: PointRetention,
+        rule: Option<PointRetention>,
         interval: Duration,
         observer: Arc<dyn Observer>,
     ) -> Result<Self, Error> {
         if !path.is_remote() {
             create_folders_durably(&path.address).map_err(|error| path.io_failure("create", error))?;
         }
-        let folder = Self { catalog: PointCatalog::read(path)?, rule, interval, observer };
+        let catalog = PointCatalog::read(path)?;
+        let mut folder = Self { catalog, rule: rule.clone().unwrap_or_default(), interval, observer };
         if let Some(latest) = folder.latest_intact_manifest()? {
             if latest.manifest.is_of_other_cluster(cluster_id) {
                 let why = format!(
@@ -68,6 +69,11 @@ impl PointFolder {
             latest.folder_with_key().map_err(|why| {
                 Error::Invalid(format!("{why}; to change the passphrase, use another folder"))
             })?;
+            if let (None, Some(stored)) = (rule, &latest.manifest.retention) {
+                folder.rule = stored.parse().map_err(|why| {
+                    Error::Invalid(format!("give --keep, because the folder's own rule is invalid: {why}"))
+                })?;
+            }
         }
         Ok(folder)
     }

@@ -24,7 +24,6 @@ use crate::store::point_name::PointName;
 use futures_util::FutureExt;
 use model::{ModelRecorder, START_MS};
 use rand::RngExt;
-use shardctrler::PointRetention;
 use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -215,8 +214,8 @@ async fn a_search_finds_or_refuses_by_name() {
     assert_refused(&path, PointTime::At(START_MS * 100), "in the future");
     assert_refused(&mistyped, PointTime::Latest, "another passphrase");
     for (path, cluster) in [(&mistyped, "a"), (&path, "b")] {
-        let (path, rule) = (path.join("a".repeat(32)), PointRetention::default());
-        assert!(PointFolder::open(&path, Some(cluster), rule, Duration::ZERO, Arc::new(Silent)).is_err());
+        let path = path.join("a".repeat(32));
+        assert!(PointFolder::open(&path, Some(cluster), None, Duration::ZERO, Arc::new(Silent)).is_err());
     }
     let mut other = ModelRecorder::new(&path.join("b".repeat(32)), "all:1h", 2);
     (other.template.cluster_id, other.now_ms) = (Some("b".into()), START_MS + 300);

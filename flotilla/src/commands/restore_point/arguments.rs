@@ -9,9 +9,9 @@ pub(super) struct PointPolicyArgs {
     /// The time between points: 10s, 1m, 1h
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = parse_point_interval_ms)]
     pub(super) every: u64,
-    /// How old points thin out
-    #[arg(long, value_name = "RULE", default_value_t)]
-    pub(super) keep: PointRetention,
+    /// How old points thin out [default: the folder's last rule; in a new folder, all:2h,1h:2d,1d:14d]
+    #[arg(long, value_name = "RULE")]
+    pub(super) keep: Option<PointRetention>,
     /// Leave out buckets, files, topics, logs and metrics
     #[arg(long)]
     pub(super) without_files: bool,

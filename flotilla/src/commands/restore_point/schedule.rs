@@ -53,8 +53,8 @@ pub(super) async fn run(ScheduleArgs { admin, command }: &ScheduleArgs) -> Resul
         Some(ScheduleCommand::Create { destination, policy }) => {
             check_destination_address(destination)?;
             let body = json!({
-                "destination": destination, "interval_ms": policy.every, "keep": policy.keep.to_string(),
-                "without_files": policy.without_files,
+                "destination": destination, "interval_ms": policy.every, "without_files": policy.without_files,
+                "keep": policy.keep.as_ref().map(ToString::to_string),
             });
             let done = "restore points are scheduled; `flotilla restore-point schedule` shows the last";
             admin::request_map_change(admin, RouteCall::put(path, body), done).await?;

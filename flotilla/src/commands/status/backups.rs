@@ -46,7 +46,7 @@ pub(crate) fn describe_restore_points(status: &RestorePointStatusJson) -> String
         let node = status.running_on.map_or_else(|| "no node".to_owned(), |node| format!("n{node}"));
         let (every, to) = (format_duration_ms(schedule.interval_ms), &schedule.destination);
         let files = if schedule.without_files { " without files" } else { "" };
-        let keep = schedule.keep.as_deref().unwrap_or("the default");
+        let keep = schedule.keep.as_deref().unwrap_or("what the folder's rule says");
         format!("restore point schedule: every {every}{files} to {to}, keeps {keep}; {node} records")
     });
     let error = status.last_error.as_ref().map(|why| format!("last error of restore points: {why}"));

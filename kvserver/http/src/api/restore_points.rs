@@ -62,7 +62,7 @@ struct PointScheduleRequestJson {
     #[serde(deserialize_with = "deserialize_integer")]
     #[schemars(range(min = *RestorePointSchedule::INTERVAL_MS.start(), max = *RestorePointSchedule::INTERVAL_MS.end()))]
     interval_ms: u64,
-    /// The retention rule, as for `--keep`.
+    /// The retention rule, as for `--keep`. Without one, the folder's last rule holds.
     #[schemars(length(max = BackupState::TEXT_CHARS_MAX))]
     keep: Option<String>,
     /// Whether the points leave out files, topics, logs and metrics.
@@ -121,7 +121,7 @@ async fn set_schedule(mut context: RequestContext<'_>) -> Result<Response, Probl
     if let Some(rule) = &keep {
         rule.parse::<PointRetention>().map_err(Problem::bad_request)?;
     }
-    let rule = keep.as_deref().unwrap_or("default");
+    let rule = keep.as_deref().unwrap_or("as before");
     context.add_audit_detail(&format!(" every {interval_ms} ms, keep {rule}, to {destination}"));
     let mut schedule = RestorePointSchedule::default();
     (schedule.destination, schedule.interval_ms) = (destination, interval_ms);

@@ -33,7 +33,7 @@ pub struct RestorePointScheduleJson {
     pub destination: String,
     /// The time between two points.
     pub interval_ms: u64,
-    /// The retention rule; null for the default.
+    /// The retention rule; null for the folder's.
     pub keep: Option<String>,
     /// Whether the points leave out files, topics, logs and metrics.
     pub without_files: bool,

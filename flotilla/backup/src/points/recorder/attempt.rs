@@ -176,6 +176,7 @@ impl<'a> PointRecorder<'a> {
             BackupManifest {
                 shard_revisions: copied.shard_revisions(),
                 without_files: Some(self.options.without_files),
+                retention: Some(self.folder.rule.to_string()),
                 ..source.describe_cluster()
             },
         )?;

@@ -9,11 +9,11 @@ use crate::error::Error;
 use crate::format::manifest::{StoredBackup, merge_chain};
 use crate::format::merge::SortedEntrySource;
 use crate::observer::Silent;
+use crate::points::lookup::list_points;
 use client::Client;
 use embedded_node::{EmbeddedNode, EmbeddedNodeOptions};
 use futures_util::future::LocalBoxFuture;
 use service_host::RESTORE_SPACE;
-use shardctrler::PointRetention;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -67,7 +67,7 @@ async fn start_node(folder: &Path) -> (EmbeddedNode, Context, RecorderOptions) {
     let options = RecorderOptions {
         folder: folder.into(),
         interval: Duration::from_millis(10),
-        retention: PointRetention::default(),
+        retention: None,
         count: Some(3),
         without_files: false,
         node_disk: NodeDisk::default(),
@@ -111,6 +111,25 @@ async fn the_loop_outlasts_an_outage() {
     assert!(failures >= 5);
     assert_eq!(Vec::from_iter(points.iter().map(|point| point.is_resync)), [true, false, false]);
     assert_eq!(keys_of(&points[2]), ["first"]);
+}
+
+/// A run without a rule continues with the folder's, and passes it on. A given rule replaces it.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_folder_remembers_its_rule() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_node, context, mut options) = start_node(folder.path()).await;
+    let (long, short) = (Some("all:90d"), Some("all:1ms"));
+    for (given, expected, removes_points) in
+        [(long, long, false), (None, long, false), (short, short, true), (None, short, true)]
+    {
+        let earlier = list_points(&options.folder, &Silent).unwrap();
+        options.retention = given.map(|rule| rule.parse().unwrap());
+        in_time(record_points(&context, &options, drop)).await.unwrap();
+        let points = list_points(&options.folder, &Silent).unwrap();
+        let latest = StoredBackup::open_backup(points.last().unwrap().folder.as_path()).unwrap();
+        assert_eq!(latest.manifest.retention.as_deref(), expected);
+        assert_eq!(earlier.first().is_some_and(|it| it.number < points[0].number), removes_points);
+    }
 }
 
 /// A restore ends a new run, and only interrupts an older one, whose next point has the writes of that time.

@@ -15,8 +15,8 @@ pub struct RecorderOptions {
     pub folder: BackupPath,
     /// From the start of one point to the start of the next.
     pub interval: Duration,
-    /// Which old points stay.
-    pub retention: PointRetention,
+    /// Which old points stay; `None` for the rule of the folder's latest point, or else the default.
+    pub retention: Option<PointRetention>,
     /// After how many points to stop; `None` for never.
     pub count: Option<u64>,
     /// Whether to leave out buckets, files, topics, logs and metrics.

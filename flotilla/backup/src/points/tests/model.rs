@@ -48,8 +48,14 @@ impl ModelRecorder {
         let interval = Duration::from_millis(INTERVAL_MS);
         Self {
             path: path.clone(),
-            folder: PointFolder::open(path, Some("a"), rule.parse().unwrap(), interval, Arc::new(Silent))
-                .unwrap(),
+            folder: PointFolder::open(
+                path,
+                Some("a"),
+                Some(rule.parse().unwrap()),
+                interval,
+                Arc::new(Silent),
+            )
+            .unwrap(),
             random: StdRng::seed_from_u64(seed),
             now_ms: START_MS,
             template: BackupManifest { cluster_id: Some("a".into()), ..BackupManifest::default() },

@@ -35,7 +35,7 @@ struct ScheduleStatusJson {
 struct ScheduleJson {
     destination: String,
     interval_ms: u64,
-    /// A number of backups, a rule, or null for the default rule.
+    /// A number of backups, a rule, or null for the folder's rule.
     #[serde(default)]
     keep: Value,
     without_files: bool,
@@ -100,7 +100,7 @@ impl ScheduleJson {
     fn figures<'a>(&self) -> [(&'a str, Markup); 3] {
         let keep = match &self.keep {
             Value::Number(count) => format!("the last {count}"),
-            rule => rule.as_str().unwrap_or("default").to_owned(),
+            rule => rule.as_str().unwrap_or("the folder's").to_owned(),
         };
         [
             ("Every", html! { (format_duration_ms(self.interval_ms)) }),
