@@ -24,10 +24,8 @@ const PEM_BYTES_MAX: usize = 16 << 20;
 /// The name of every generated authority for nodes; their keys distinguish them.
 const AUTHORITY: &str = "flotilla";
 
-/// Clients have their own authority, because whatever the nodes' authority signs counts as a node.
-const CLIENT_AUTHORITY: &str = "flotilla clients";
-
-/// Its folder, beside the nodes' authority.
+/// Beside the nodes' authority, with a subfolder for each service. Whatever the nodes' authority signs counts as a node, and
+/// whatever etcd's signs may reach all its keys. So the clients of each service have an authority of their own.
 pub(crate) const CLIENTS_FOLDER: &str = "clients";
 
 /// The authority's validity period.
@@ -98,10 +96,19 @@ pub(crate) fn load_or_create_authority(
     load_or_create_named_authority(AUTHORITY, folder, output)
 }
 
-/// Loads or creates the clients' authority in `folder`, a [`CLIENTS_FOLDER`].
-pub(crate) fn load_or_create_client_authority(folder: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
-    fs::create_dir_all(folder).map_err(|error| Failure::on_path("write", folder, error))?;
-    load_or_create_named_authority(CLIENT_AUTHORITY, folder, None)
+/// Where the authority and the certificates of a service's clients are, if the nodes' authority is in `folder`.
+pub(crate) fn clients_folder(folder: &Path, service: &str) -> PathBuf {
+    folder.join(CLIENTS_FOLDER).join(service)
+}
+
+/// Loads or creates the authority in a service's [`clients_folder`].
+pub(crate) fn load_or_create_client_authority(
+    folder: &Path,
+    service: &str,
+) -> Result<Issuer<'static, KeyPair>, Failure> {
+    let clients = clients_folder(folder, service);
+    fs::create_dir_all(&clients).map_err(|error| Failure::on_path("write", &clients, error))?;
+    load_or_create_named_authority(&format!("flotilla {service} clients"), &clients, None)
 }
 
 fn load_or_create_named_authority(
@@ -219,35 +226,41 @@ mod tests {
         assert!(refused.contains("does not belong"), "{refused}");
     }
 
-    /// A client's files pass at a port with the clients' authority, and not at the port for nodes.
+    /// A client's files pass at its service's port, and neither at another service's nor at the port for nodes.
     #[tokio::test]
-    async fn a_client_is_no_node() {
+    async fn a_client_reaches_only_its_service() {
         use tls::TlsListenerAudience::{Clients, Nodes};
         use tokio::io::AsyncWriteExt;
 
         let (folder, lasts) = (tempfile::tempdir().unwrap(), Duration::from_secs(3_600));
-        let (authority, clients) = (folder.path().join("authority.pem"), folder.path().join(CLIENTS_FOLDER));
+        let (authority, clients) =
+            (folder.path().join("authority.pem"), clients_folder(folder.path(), "zookeeper"));
         let issuer = load_or_create_authority(folder.path(), None).unwrap();
         let (certificate, key) =
             write_node_certificate(&issuer, "n1", vec!["n1".into()], lasts, folder.path(), "n1").unwrap();
         let files = tls::CertificateFiles { certificate, key, authority: authority.clone() };
         let node = tls::Tls::new(tls::TlsMode::Required, files).unwrap();
-        let issuer = load_or_create_client_authority(&clients).unwrap();
+        load_or_create_client_authority(folder.path(), "etcd").unwrap();
+        let issuer = load_or_create_client_authority(folder.path(), "zookeeper").unwrap();
         let [certificate, key, both] = write_client_certificate(&issuer, "app", lasts, &clients).unwrap();
-        for (certificate, key, audience) in
-            [(&certificate, &key, Clients), (&both, &both, Clients), (&both, &both, Nodes)]
-        {
+        for (certificate, key, service) in [
+            (&certificate, &key, Some("zookeeper")),
+            (&both, &both, Some("zookeeper")),
+            (&both, &both, Some("etcd")),
+            (&both, &both, None),
+        ] {
             let (near, far) = tokio::io::duplex(1 << 16);
-            let mut accepted = tls::MaybeTlsStream::new(far, &node, audience);
-            if audience == Clients {
-                accepted.request_client_certificate(&node.client_authority(&clients.join("authority.pem")));
+            let mut accepted = tls::MaybeTlsStream::new(far, &node, service.map_or(Nodes, |_| Clients));
+            if let Some(service) = service {
+                let trusted = clients_folder(folder.path(), service).join("authority.pem");
+                accepted.request_client_certificate(&node.client_authority(&trusted));
             }
             let config = tls::client_config_with_certificate(&authority, certificate, key).unwrap();
             let connector = tokio_rustls::TlsConnector::from(std::sync::Arc::new(config));
             let (greeted, _client) =
                 tokio::join!(accepted.write_all(b"hello"), connector.connect("n1".try_into().unwrap(), near));
             let subject = greeted.ok().map(|()| accepted.client_identity().unwrap().subject);
-            assert_eq!(subject.as_deref(), (audience == Clients).then_some("CN=app"));
+            assert_eq!(subject.as_deref(), (service == Some("zookeeper")).then_some("CN=app"));
         }
     }
 

@@ -22,8 +22,10 @@ tls:
   keys: { authority: ca.crt, certificate: tls.crt, key: tls.key }
   # More DNS names for the generated certificate.
   extraNames: []
-  # A secret with the CA that signs the certificates of etcd's and ZooKeeper's clients.
-  clientAuthority: { existingSecret: "", key: ca.crt }
+  # Secrets with the CAs that sign the certificates of clients. Use two CAs: a certificate from etcd's may reach all its keys.
+  clientAuthorities:
+    etcd: { existingSecret: "", key: ca.crt }
+    zookeeper: { existingSecret: "", key: ca.crt }
 firstToken:
   # A secret with the output of `flotilla token first`. Without one, the chart generates a token.
   existingSecret: ""

@@ -25,7 +25,7 @@ use stored_certificates::StoredCertificateCommand;
     subcommand_negates_reqs = true,
     after_help = "Examples:
   flotilla cert order shop.example.com --agree-terms
-  flotilla cert client orders apiserver
+  flotilla cert client orders apiserver --service etcd
   flotilla cert certs n1=10.0.0.1 n2=10.0.0.2 n3=db3.example.com,10.0.0.3
   flotilla server --config node.toml --set tls.mode=required --set tls.authority=certs/authority.pem \\
     --set tls.certificate=certs/n1.pem --set tls.key=certs/n1-key.pem"
@@ -52,10 +52,10 @@ pub(crate) enum CertCommand {
     Stored(Box<StoredCertificateCommand>),
     /// Issue certificates for clients of etcd and ZooKeeper, without contacting a node
     ///
-    /// FOLDER/clients then holds NAME.pem and NAME-key.pem, and both in NAME-keystore.pem for Java. They are signed by that
-    /// folder's own authority.pem, which is created if missing, so no client counts as a node.
+    /// FOLDER/clients/SERVICE then holds NAME.pem and NAME-key.pem, and both in NAME-keystore.pem for Java. They are signed by
+    /// that folder's own authority.pem, which is created if missing. So a client is no node, and no client of the other service.
     #[command(after_help = "Examples:
-  flotilla cert client orders apiserver clickhouse")]
+  flotilla cert client orders spark clickhouse --service zookeeper")]
     Client(clients::ClientCertificateArgs),
 }
 

@@ -7,10 +7,10 @@ mod plan;
 
 use crate::commands::profile;
 use crate::node_certificates::{
-    CLIENTS_FOLDER, load_or_create_authority, load_or_create_client_authority, write_node_certificate,
+    clients_folder, load_or_create_authority, load_or_create_client_authority, write_node_certificate,
 };
 use access::Token;
-use plan::{CLIENT_AUTHORITY_FILE, ClusterPlan, ClusterPlanArgs};
+use plan::{ClusterPlan, ClusterPlanArgs, client_authority_file};
 use serde_json::json;
 use service_cli::arguments::parse_duration;
 use service_cli::atomic_file::{AtomicFile, OPEN, SECRET};
@@ -93,7 +93,11 @@ pub(crate) fn run(args: &InitArgs, invocation: &GlobalFlagsAndEnv) -> Result<(),
         archive_plan(&folder, stored)?;
     }
     let authority = read_authority(&folder)?;
-    let client_authority = prepare_client_authority(&plan, &folder)?;
+    let mut client_authorities = Vec::new();
+    for service in plan.services_with_client_certificates() {
+        client_authorities
+            .push((client_authority_file(service), prepare_client_authority(&plan, &folder, service)?));
+    }
     let renews = args.renew || before.as_ref().is_none_or(|before| before.names != plan.names);
     let certificate_of = |host: &str| folder.join(host).join("node.pem");
     // The authority's key may be kept elsewhere until a certificate is due.
@@ -116,8 +120,8 @@ pub(crate) fn run(args: &InitArgs, invocation: &GlobalFlagsAndEnv) -> Result<(),
             let hosts = Vec::from_iter(std::iter::once(host.to_owned()).chain(plan.names.iter().cloned()));
             write_node_certificate(issuer, &format!("n{id}"), hosts, args.lasts, &own, "node")?;
         }
-        if let Some(text) = &client_authority {
-            AtomicFile::write(&own.join(CLIENT_AUTHORITY_FILE), text, OPEN)?;
+        for (name, text) in &client_authorities {
+            AtomicFile::write(&own.join(name), text, OPEN)?;
         }
         for (name, text) in
             [("authority.pem", &authority), ("first-token", &plan.first_token), ("flotilla.toml", config)]
@@ -154,25 +158,16 @@ fn create_admin_profile(plan: &ClusterPlan, folder: &Path, store: &ProfileStore)
     Ok(token)
 }
 
-/// The clients' authority, if a service needs it. It is created only if no node has one, whose clients it would lock out.
-fn prepare_client_authority(plan: &ClusterPlan, folder: &Path) -> Result<Option<String>, Failure> {
-    if plan.services_with_client_certificates().is_empty() {
-        return Ok(None);
-    }
-    let clients = folder.join(CLIENTS_FOLDER);
-    let is_in_use = plan.nodes().any(|(_, host)| folder.join(host).join(CLIENT_AUTHORITY_FILE).exists());
-    let file = clients.join("authority.pem");
+/// The authority of a service's clients. It is created only if no node has one, whose clients it would lock out.
+fn prepare_client_authority(plan: &ClusterPlan, folder: &Path, service: &str) -> Result<String, Failure> {
+    let (file, copy) =
+        (clients_folder(folder, service).join("authority.pem"), client_authority_file(service));
+    let is_in_use = plan.nodes().any(|(_, host)| folder.join(host).join(&copy).exists());
     if !is_in_use && !file.exists() {
-        load_or_create_client_authority(&clients)?;
+        load_or_create_client_authority(folder, service)?;
     }
-    let missing = || {
-        Failure::on_path(
-            "read",
-            &file,
-            format!("it is missing; every node has it as {CLIENT_AUTHORITY_FILE}"),
-        )
-    };
-    read_if_present(&file)?.ok_or_else(missing).map(Some)
+    let missing = || Failure::on_path("read", &file, format!("it is missing; every node has it as {copy}"));
+    read_if_present(&file)?.ok_or_else(missing)
 }
 
 /// An open port counts as a node, because one with an expired certificate or without a quorum still has its data.
@@ -252,10 +247,10 @@ fn print_next_steps(
             plan.public_services()
         ));
     }
-    if let services @ [_, ..] = &plan.services_with_client_certificates()[..] {
-        let (folder, services) = (folder.display(), services.join(" and "));
+    for service in plan.services_with_client_certificates() {
+        let folder = folder.display();
         print_note(&format!(
-            "`flotilla cert client {folder} NAME` issues a client certificate for {services}"
+            "`flotilla cert client {folder} NAME --service {service}` issues a client certificate"
         ));
     }
     print_note(match (plan.is_local(), is_new) {

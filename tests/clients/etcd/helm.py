@@ -110,21 +110,23 @@ def check_values(sandbox):
     }.items():
         assert message in sandbox.shell(f"{template} --set {value}", succeeds=False), value
     # `helm upgrade --reuse-values` omits the defaults that the installed chart lacks.
-    sandbox.shell(f"{template} --set services.etcd.enabled=true,tls.clientAuthority=null")
-    without_key = "tls.clientAuthority.existingSecret=own,tls.clientAuthority.key=null"
-    assert '"ca.crt", path: client-' in sandbox.shell(f"{template} --set {without_key}")
+    sandbox.shell(f"{template} --set services.etcd.enabled=true,tls.clientAuthorities=null")
+    without_key = "tls.clientAuthorities.etcd.existingSecret=own,tls.clientAuthorities.etcd.key=null"
+    assert '"ca.crt", path: etcd-client-' in sandbox.shell(f"{template} --set {without_key}")
     options = "backup.existingClaim=,backup.s3Url=s3://backups/orders,backup.tokenSecret=own,bootstrap=false"
     options += ",persistence.storageClass=fast,nodeSelector.disk=ssd,imagePullSecrets[0].name=own"
     options += ",services.balancer.mode=redirect,services.balancer.listeners.https.port=8443"
-    options += ",services.etcd.enabled=true,tls.clientAuthority.existingSecret=own"
+    options += ",services.etcd.enabled=true,tls.clientAuthorities.etcd.existingSecret=own"
+    options += ",services.zookeeper.enabled=true"
     validate = "kubectl create --dry-run=server --validate=strict --warnings-as-errors -f"
     sandbox.shell(f"helm lint --strict '{CHART}'; {validate} '{CHART}/../../kubernetes'")
     sandbox.shell(f"{template} --values values.json --set '{options}' | tee rendered | {validate} -")
     rendered = (sandbox.folder / "rendered").read_text()
     assert "listen=0.0.0.0:8080/redirect,https=0.0.0.0:8443,tcp1=0.0.0.0:5432" in rendered
     assert "members =" not in rendered
-    assert "etcd.client_authority=/etc/flotilla/client-authority.pem" in rendered
-    assert "path: client-authority.pem" in rendered
+    assert "etcd.client_authority=/etc/flotilla/etcd-client-authority.pem" in rendered
+    assert "path: etcd-client-authority.pem" in rendered
+    assert "zookeeper.client_authority" not in rendered
     assert f'image: "flotilla:{sandbox.shell("flotilla --version").split()[1]}"' in rendered
 
 

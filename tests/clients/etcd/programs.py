@@ -125,12 +125,13 @@ def expect_only_shop(endpoints: list[str], *login: str) -> None:
 def check_users() -> None:
     """A user has the same range with a password and with a certificate, at every node. A token keeps its rights."""
     with new_cluster() as cluster:
-        subprocess.run([BINARY, "cert", "client", cluster.folder, "shop", "unknown"], check=True, capture_output=True)
+        issue, clients = [BINARY, "cert", "client", cluster.folder, "--service=etcd"], cluster.folder / "clients/etcd"
+        subprocess.run([*issue, "shop", "unknown"], check=True, capture_output=True)
         shop, unknown = (
-            ["--user=", f"--cert={cluster.folder}/clients/{name}.pem", f"--key={cluster.folder}/clients/{name}-key.pem"]
+            ["--user=", f"--cert={clients}/{name}.pem", f"--key={clients}/{name}-key.pem"]
             for name in ("shop", "unknown")
         )
-        settings = ["services.etcd.client_authority=clients/authority.pem", "services.etcd.public_member_list=true"]
+        settings = [f"services.etcd.client_authority={clients}/authority.pem", "services.etcd.public_member_list=true"]
         start_flotilla(cluster, settings, always_secure=True)
         nodes, root = endpoints_of(cluster), "--user=root:secret"
         etcdctl(nodes, *unknown, "put", "/bank/a", "1")

@@ -48,8 +48,9 @@ class LoginCluster(harness.Cluster):
 
     def issue_certificate(self, name: str) -> Path:
         """Returns the folder of the clients' certificates."""
-        subprocess.run([self.binary, "cert", "client", self.folder, name], stdout=self.log, check=True)
-        return self.folder / "clients"
+        words = [self.binary, "cert", "client", self.folder, name, "--service=zookeeper"]
+        subprocess.run(words, stdout=self.log, check=True)
+        return self.folder / "clients/zookeeper"
 
     @contextmanager
     def session(self, **login: Any) -> Iterator[KazooClient]:

@@ -44,11 +44,13 @@ securityContext: {{ (include "flotilla.baseContainer" . | fromYaml).securityCont
             - { key: {{ quote $values.tls.keys.certificate }}, path: node.pem }
             - { key: {{ quote $values.tls.keys.key }}, path: node-key.pem }
             {{- end }}
-      {{- if and .isNode ($values.tls.clientAuthority).existingSecret }}
+      {{- range $service, $authority := $values.tls.clientAuthorities }}
+      {{- if and $.isNode ($authority).existingSecret }}
       - secret:
-          name: {{ quote $values.tls.clientAuthority.existingSecret }}
+          name: {{ quote $authority.existingSecret }}
           items:
-            - { key: {{ $values.tls.clientAuthority.key | default "ca.crt" | quote }}, path: client-authority.pem }
+            - { key: {{ $authority.key | default "ca.crt" | quote }}, path: {{ $service }}-client-authority.pem }
+      {{- end }}
       {{- end }}
       - secret:
           name: {{ .tokenSecret | default (include "flotilla.tokenSecret" .root) | quote }}

@@ -30,8 +30,9 @@
     {{- end }}
     {{- $_ := set $settings (printf "services.%s.enabled" $name) true }}
     {{- $_ := set $settings (printf "services.%s.listen" $name) (join "," $addresses) }}
-    {{- if and ($.Values.tls.clientAuthority).existingSecret (has $name (list "etcd" "zookeeper")) (not .public) }}
-      {{- $_ := set $settings (printf "services.%s.client_authority" $name) "/etc/flotilla/client-authority.pem" }}
+    {{- if and (dig "clientAuthorities" $name "existingSecret" "" $.Values.tls) (not .public) }}
+      {{- $file := printf "/etc/flotilla/%s-client-authority.pem" $name }}
+      {{- $_ := set $settings (printf "services.%s.client_authority" $name) $file }}
     {{- end }}
     {{- if eq $name "kafka" }}
       {{- $host := printf (include "flotilla.nodeHostFormat" $) "$(FLOTILLA_NODE)" }}

@@ -1,6 +1,6 @@
 //! `flotilla cert client`: issues certificates for the clients of etcd and ZooKeeper.
 
-use crate::node_certificates::{CLIENTS_FOLDER, load_or_create_client_authority, write_client_certificate};
+use crate::node_certificates::{clients_folder, load_or_create_client_authority, write_client_certificate};
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::arguments::parse_duration;
@@ -19,6 +19,9 @@ pub(crate) struct ClientCertificateArgs {
     /// A client's common name: etcd's user NAME, and ZooKeeper's identity x509:CN=NAME
     #[arg(value_name = "NAME", required = true, value_parser = parse_client_name)]
     names: Vec<String>,
+    /// The service that accepts the certificates
+    #[arg(long, value_parser = ["etcd", "zookeeper"])]
+    service: String,
     /// Validity period of the certificates: 90d, 2160h
     #[arg(long, value_name = "TIME", default_value = "365d", value_parser = parse_duration)]
     lasts: Duration,
@@ -26,14 +29,15 @@ pub(crate) struct ClientCertificateArgs {
 
 impl ClientCertificateArgs {
     pub(crate) fn issue(&self, output: OutputFormat) -> Result<(), Failure> {
-        let folder = self.folder.join(CLIENTS_FOLDER);
+        let folder = clients_folder(&self.folder, &self.service);
         let authority_file = folder.join("authority.pem");
         let is_new = !authority_file.exists();
-        let authority = load_or_create_client_authority(&folder)?;
+        let authority = load_or_create_client_authority(&self.folder, &self.service)?;
         if is_new {
             print_note(&format!(
-                "no node trusts the new authority {} yet: name it in client_authority of services.etcd or services.zookeeper",
-                authority_file.display()
+                "no node trusts the new authority {} yet: name it in services.{}.client_authority",
+                authority_file.display(),
+                self.service
             ));
         }
         for name in &self.names {

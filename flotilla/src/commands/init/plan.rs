@@ -15,9 +15,6 @@ use std::path::Path;
 
 const HTTP_PORT_DEFAULT: u16 = 7101;
 
-/// A node's copy of the clients' authority.
-pub(super) const CLIENT_AUTHORITY_FILE: &str = "client-authority.pem";
-
 /// Settings on which the profile and the other nodes rely.
 const FIXED_SETTINGS: [&str; 6] = ["cluster", "node", "members", "join", "tls.mode", "access.tokens"];
 
@@ -167,7 +164,7 @@ impl ClusterPlan {
         public_services(&self.services).join(",")
     }
 
-    /// The services that get the clients' authority. A public one does not, because it would then refuse anonymous callers.
+    /// The services that get an authority for their clients. A public one does not, because it would then refuse anonymous callers.
     /// Nor does one for which the operator has set `client_authority`.
     pub(super) fn services_with_client_certificates(&self) -> Vec<&str> {
         let public = self.settings.iter().find(|setting| field_of(setting) == "access.public");
@@ -230,7 +227,8 @@ impl ClusterPlan {
         }
         settings.extend(self.service_settings(&bracket_ipv6(listen)));
         for name in self.services_with_client_certificates() {
-            settings.push(format!("services.{name}.client_authority={files}/{CLIENT_AUTHORITY_FILE}"));
+            settings
+                .push(format!("services.{name}.client_authority={files}/{}", client_authority_file(name)));
         }
         let chosen =
             self.settings.iter().filter(|it| is_founder || !FOUNDING_SETTINGS.contains(&field_of(it)));
@@ -304,6 +302,11 @@ fn parse_machine(text: &str) -> Result<String, String> {
     }
 }
 
+/// The name of a node's copy of the authority of a service's clients.
+pub(super) fn client_authority_file(service: &str) -> String {
+    format!("{service}-client-authority.pem")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -316,7 +319,8 @@ mod tests {
     fn load(plan: &ClusterPlan, host: &str) -> Config {
         let file = tempfile::NamedTempFile::new().unwrap();
         let text = plan.node_config(plan.node_id(host).unwrap(), host, Path::new("/unused")).unwrap();
-        std::fs::write(&file, text.replace("/etc/flotilla/client-authority.pem", "")).unwrap();
+        let lines = text.lines().filter(|line| !line.starts_with("client_authority"));
+        std::fs::write(&file, Vec::from_iter(lines).join("\n")).unwrap();
         let loaded = load_config_over(
             Config::default(),
             |_| None,
@@ -349,7 +353,7 @@ mod tests {
     #[test]
     fn etcd_asks_for_client_certificates() {
         for (setting, expected) in [
-            ("zone=a", Some("\"/etc/flotilla/client-authority.pem\"")),
+            ("zone=a", Some("\"/etc/flotilla/etcd-client-authority.pem\"")),
             ("services.etcd.client_authority=/etc/own.pem", Some("\"/etc/own.pem\"")),
             ("access.public=etcd", None),
         ] {
@@ -359,7 +363,7 @@ mod tests {
             assert_eq!(text.lines().find_map(|line| line.strip_prefix("client_authority = ")), expected);
             assert_eq!(
                 plan.services_with_client_certificates().contains(&"etcd"),
-                text.contains(CLIENT_AUTHORITY_FILE)
+                text.contains(&client_authority_file("etcd"))
             );
         }
     }
