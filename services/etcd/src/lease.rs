@@ -96,7 +96,7 @@ pub(crate) async fn time_to_live(
     }
     drop(memory);
     let pages = PageReader::new(&call.tree, responses.account, None);
-    let keys = LeaseKeyList::measure(&pages, id, outcome.revision).await?;
+    let keys = LeaseKeyList::measure(&pages, id, outcome.revision, &rights).await?;
     let message = StreamedMessage::new(responses.encoding, &head)
         .with_rows(ProtobufField::repeated(5, "keys"), Box::new(keys));
     message.send(responses.sink, responses.account.empty()).await

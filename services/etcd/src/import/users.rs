@@ -59,7 +59,10 @@ async fn read_source(source: &mut ImportSource) -> Result<Option<EtcdUserDirecto
             return Ok(None);
         }
         // Other servers of etcd's API have no users.
-        Err(failure) if says(&failure, "implement") || says(&failure, "unknown ") => return Ok(None),
+        Err(failure) if says(&failure, "implement") || says(&failure, "unknown ") => {
+            warn_of_skipped_users(&format!("a source that can list them; {failure}"));
+            return Ok(None);
+        }
         list => list?.users,
     };
     let RoleListResponse { roles, .. } = source.call("Auth/RoleList", &Empty {}).await?;

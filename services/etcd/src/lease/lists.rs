@@ -5,6 +5,7 @@ use crate::pages::{PageCursor, PageReader, page_memory_bytes};
 use crate::status::Status;
 use crate::streamed_message::{ListSize, RowEncoder, RowSource};
 use access::Reservation;
+use access::etcd::{EtcdRights, KeyRangeAccess};
 use bytes::Bytes;
 use client::tree::{HistoryPosition, KeyRange};
 use futures_util::future::BoxFuture;
@@ -59,15 +60,18 @@ impl RowSource for LeaseIdList {
 }
 
 impl<'a> LeaseKeyList<'a> {
+    /// Fails unless the caller may read every key: one may have been attached since its first check.
     pub(super) async fn measure(
         reader: &'a PageReader<'a>,
         lease: i64,
         revision: u64,
+        rights: &EtcdRights,
     ) -> Result<Self, Status> {
         let mut list =
             Self { reader, lease, revision, size: ListSize::default(), cursor: PageCursor::default() };
         while let Some((keys, _memory)) = list.next_page().await? {
             for key in keys {
+                rights.check_keys(KeyRangeAccess::Read, &key, &[])?;
                 list.size.add_row(key.len());
             }
         }
