@@ -8,7 +8,7 @@ use crate::datasets::selector::SelectorSet;
 use crate::datasets::space_kind::SpaceKind;
 use crate::datasets::space_roles::{SpaceRole, SpaceRoles};
 use crate::error::Error;
-use crate::observer::Observer;
+use crate::observer::{Observer, Stage};
 use futures_util::TryStreamExt;
 use service_host::dataset::{DataView, Item, ItemClass};
 
@@ -69,5 +69,6 @@ pub async fn compare_backups(
         observer.warn("buckets and topics are not compared, because a backup was taken --without-files");
         pairs.retain(|pair| !pair.has_blobs());
     }
-    compare_datasets(pairs, to, from, options).await
+    let progress = observer.begin_stage(Stage::CompareItems);
+    compare_datasets(pairs, to, from, options, &|| progress.advance(1)).await
 }

@@ -57,6 +57,8 @@ pub enum Stage {
     RestoreChunks(u64),
     /// Writes this many keys to a cluster.
     RestoreKeys(u64),
+    /// Lists the items of both sides of a comparison.
+    CompareItems,
     /// Creates, changes or deletes this many items in a cluster.
     ApplyChanges(u64),
 }

@@ -32,6 +32,7 @@ impl Observer for TerminalObserver {
             Stage::VerifyBytes(bytes) => progress_bar(bytes, "bytes").with_message("verified"),
             Stage::VerifyFiles => progress_bar(None, "files"),
             Stage::RestoreChunks(bytes) => progress_bar(Some(bytes), "bytes"),
+            Stage::CompareItems => progress_bar(None, "items").with_message("compared"),
             Stage::ApplyChanges(changes) => progress_bar(Some(changes), "changes"),
             Stage::RestoreKeys(keys) => progress_bar(Some(keys), "keys").with_message("restored"),
         }))

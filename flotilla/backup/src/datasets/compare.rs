@@ -7,7 +7,9 @@ use crate::error::Error;
 use common::units::format_bytes;
 use futures_util::{TryStreamExt, stream};
 use serde::Serialize;
-use service_host::dataset::{ChangeList, DataStream, DataView, DatasetKind, Item, ItemChange, ItemClass};
+use service_host::dataset::{
+    ChangeList, DataStream, DataView, DatasetKind, Expiry, Item, ItemChange, ItemClass,
+};
 use std::cmp::Ordering;
 use std::fmt;
 use tokio::task::coop::consume_budget;
@@ -22,6 +24,8 @@ pub(crate) struct CompareOptions {
     pub(crate) expiry_shift_ms: i64,
     /// Whether what a kind's restore leaves alone counts as unchanged.
     pub(crate) is_restore: bool,
+    /// Whether a wanted item without a lease replaces one that has a holder, as in a bulk load.
+    pub(crate) overwrites_held: bool,
 }
 
 /// What turns the current view into the wanted one.
@@ -155,24 +159,31 @@ impl std::ops::AddAssign for ItemCount {
     }
 }
 
-/// Compares each pair's source in `wanted` with its destination in `current`.
+/// Compares each pair's source in `wanted` with its destination in `current`. It calls `on_item` for each item that it lists.
 pub(crate) async fn compare_datasets(
     pairs: Vec<DatasetPair>,
     wanted: &dyn DataView,
     current: &dyn DataView,
     options: CompareOptions,
+    on_item: &dyn Fn(),
 ) -> Result<Comparison, Error> {
     let (mut file, mut datasets) = (RecordWriter::new()?, Vec::new());
     let views = (wanted, current);
     for pair in pairs {
-        let rename = |item| pair.kind.rename_metadata(item, &pair.source, &pair.destination);
+        let rename = |item| {
+            on_item();
+            pair.kind.rename_metadata(item, &pair.source, &pair.destination)
+        };
         let wanted =
             SortedItems::sort(Box::pin(pair.kind.list_items(wanted, &pair.source).map_ok(rename))).await?;
         let mut ephemerals = match options.is_restore && pair.kind.name() == TreeDatasetKind.name() {
             true => Some(EphemeralZnodes::find_above(current, &pair.destination).await?),
             false => None,
         };
-        let note_item = |item: &Item| ephemerals.iter_mut().for_each(|it| it.note_item(item));
+        let note_item = |item: &Item| {
+            on_item();
+            ephemerals.iter_mut().for_each(|it| it.note_item(item));
+        };
         let current = SortedItems::sort(Box::pin(
             pair.kind.list_items(current, &pair.destination).inspect_ok(note_item),
         ))
@@ -216,7 +227,9 @@ async fn join_listings(
         let name = wanted.as_ref().map(new_name).or_else(|| current.as_ref().map(|item| item.name.clone()));
         let change = ItemChange { name: name.unwrap_or_default(), wanted, current };
         let is_repair = options.is_restore && change.is_repair(wanted_view, current_view).await?;
-        if options.is_restore && pair.kind.is_left_alone(&change) {
+        let is_forced = options.overwrites_held
+            && change.wanted.as_ref().is_some_and(|item| !matches!(item.expiry, Expiry::Lease(_)));
+        if options.is_restore && !is_forced && pair.kind.is_left_alone(&change) {
             change.current.iter().for_each(|item| counts.unchanged.add_item(item));
         } else if let Some(item) =
             change.wanted.as_ref().or(change.current.as_ref().filter(|_| options.deletes))

@@ -112,13 +112,12 @@ impl<'a> PartRestore<'a> {
     pub(super) async fn preview_bulk_load(&self) -> Result<Comparison, Error> {
         let (mut trees, others): (Vec<_>, Vec<_>) =
             self.expand().await?.into_iter().partition(|pair| pair.kind.name() == TREE_KIND);
-        let mut comparison = self.compare_pairs(others, 0).await?;
+        let options = CompareOptions { overwrites_held: true, ..self.compare_options(0) };
+        let mut comparison = self.compare_pairs(others, options).await?;
         let loaded = find_datasets(&self.options.selectors, &[&self.backup]).await?;
         trees.retain(|tree| loaded.iter().any(|it| it.kind.name() == TREE_KIND && it.source == tree.source));
         let options = CompareOptions { deletes: true, ..CompareOptions::default() };
-        comparison
-            .datasets
-            .extend(compare_datasets(trees, &self.backup, &self.cluster, options).await?.datasets);
+        comparison.datasets.extend(self.compare_pairs(trees, options).await?.datasets);
         Ok(comparison)
     }
 
@@ -134,13 +133,22 @@ impl<'a> PartRestore<'a> {
         Ok(pairs)
     }
 
+    fn compare_options(&self, expiry_shift_ms: i64) -> CompareOptions {
+        CompareOptions {
+            deletes: self.options.replaces,
+            expiry_shift_ms,
+            is_restore: true,
+            overwrites_held: false,
+        }
+    }
+
     async fn compare_pairs(
         &self,
         pairs: Vec<DatasetPair>,
-        expiry_shift_ms: i64,
+        options: CompareOptions,
     ) -> Result<Comparison, Error> {
-        let options = CompareOptions { deletes: self.options.replaces, expiry_shift_ms, is_restore: true };
-        compare_datasets(pairs, &self.backup, &self.cluster, options).await
+        let progress = self.context.observer.begin_stage(Stage::CompareItems);
+        compare_datasets(pairs, &self.backup, &self.cluster, options, &|| progress.advance(1)).await
     }
 
     async fn check_request(&self) -> Result<(), Error> {
@@ -236,8 +244,8 @@ impl<'a> PartRestore<'a> {
             Some(run) => run.read_count(RestoreCounter::ExpiryShiftMs).await?.unwrap_or(0).cast_signed(),
             None => 0,
         };
-        let (comparison, observer) =
-            (self.compare_pairs(self.expand().await?, shift_ms).await?, &*self.context.observer);
+        let comparison = self.compare_pairs(self.expand().await?, self.compare_options(shift_ms)).await?;
+        let observer = &*self.context.observer;
         if resumed.is_none() && !self.options.into_existing && !self.options.replaces {
             checks::require_empty_destinations(&comparison)?;
         }
@@ -315,10 +323,13 @@ impl<'a> PartRestore<'a> {
         writer: &PartWriter<'_>,
         shift_ms: i64,
     ) -> Result<(), Error> {
-        let fresh = match is_outdated {
-            true => self.compare_pairs(vec![changes.pair.clone()], shift_ms).await?.datasets.pop(),
-            false => None,
-        };
+        let mut fresh = None;
+        if is_outdated {
+            // The writer's bar is showing already.
+            let (pairs, options) = (vec![changes.pair.clone()], self.compare_options(shift_ms));
+            fresh =
+                compare_datasets(pairs, &self.backup, &self.cluster, options, &|| ()).await?.datasets.pop();
+        }
         let restore = self.dataset_restore(fresh.as_ref().unwrap_or(changes));
         Ok(changes.pair.kind.restore(&restore, writer).await?)
     }

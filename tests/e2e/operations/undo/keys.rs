@@ -40,6 +40,8 @@ async fn a_prefix_goes_back_and_nothing_else() {
     let lease = client.lease(Duration::from_secs(600)).await.unwrap();
     client.transaction().put_leased("a/lock", "held", lease.id()).commit().await.unwrap();
     let (before, restore) = (records(&client).await, format!("restore {backup} --prefix a/"));
+    let bulk_preview = cli.text(&format!("restore {backup} --space default --into-existing --dry-run")).await;
+    assert!(bulk_preview.contains("change\tspace default\ta/lock"), "{bulk_preview}");
 
     let totals = cli.json(&format!("{restore} --into-existing")).await["totals"].clone();
     assert_eq!(

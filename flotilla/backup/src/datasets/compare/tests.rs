@@ -26,7 +26,8 @@ async fn changes_equal_the_model() {
     }
     for deletes in [false, true] {
         let options = CompareOptions { deletes, ..CompareOptions::default() };
-        let comparison = compare_datasets(vec![pair.clone(); 2], &wanted, &current, options).await.unwrap();
+        let comparison =
+            compare_datasets(vec![pair.clone(); 2], &wanted, &current, options, &|| ()).await.unwrap();
         let model = MemoryChanges::compare(
             &*pair.kind,
             (&wanted, &pair.source),
@@ -57,7 +58,8 @@ async fn expiries_have_a_tolerance() {
         [(Expiry::At(95_000), 0), (Expiry::At(105_001), 1), (Expiry::At(161_000), 0), (Expiry::Never, 1)]
     {
         current.insert("billing", "new-a", "").expiry = expiry;
-        let comparison = compare_datasets(vec![renaming_pair()], &wanted, &current, options).await.unwrap();
+        let comparison =
+            compare_datasets(vec![renaming_pair()], &wanted, &current, options, &|| ()).await.unwrap();
         assert_eq!(comparison.totals().changes(), changes, "{expiry:?}");
     }
 }
