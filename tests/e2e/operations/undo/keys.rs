@@ -2,7 +2,7 @@
 
 use crate::operations::restore::waiting;
 use crate::support::{ChildExt, Cli, ClusterExt, RunExt, in_time, one_node, until};
-use client::{Client, Operation, Range, Record, WritePrecondition};
+use client::{Client, Operation, Range, Record, WatchTarget, WritePrecondition};
 use std::sync::Arc;
 use std::time::Duration;
 use tests::Cluster;
@@ -60,6 +60,27 @@ async fn a_prefix_goes_back_and_nothing_else() {
     assert_eq!(client.put_next("copy/", "new").await.unwrap().number, 2);
 }
 
+/// A watch that is open during a restore gets the differences as ordinary writes, and nothing else.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watcher_sees_only_the_differences() {
+    let cluster = Cluster::start(one_node()).await;
+    let (client, backup) = (cluster.client().await, cluster.path("backup"));
+    run_all(&cluster, &format!("kv put {{a}}/gone old; kv put {{a}}/same old; backup {backup}")).await;
+    run_all(&cluster, "kv delete {a}/gone; kv put {a}/later new").await;
+    let mut watch = client.watch(WatchTarget::prefix("{a}/")).await.unwrap();
+    // The keys share a shard, so the last put follows all of the restore's writes.
+    run_all(&cluster, &format!("restore {backup} --prefix {{a}}/ --replace --yes; kv put {{a}}/end new"))
+        .await;
+    let mut seen = Vec::new();
+    while seen.last().is_none_or(|last| last != "Put {a}/end") {
+        let batch = in_time(watch.next()).await.unwrap();
+        assert!(!batch.compacted);
+        seen.extend(batch.changes.iter().map(|it| format!("{:?} {}", it.kind, it.key.escape_ascii())));
+    }
+    seen.sort();
+    assert_eq!(seen, ["Delete {a}/later", "Put {a}/end", "Put {a}/gone"]);
+}
+
 /// Without a selection, a deleted space returns, later spaces and schedules go, and a closed space gets its keys and rules back.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_whole_cluster_goes_back() {
@@ -93,7 +114,8 @@ async fn the_whole_cluster_goes_back() {
 async fn refusals_and_dry_runs_change_nothing() {
     let cluster = Cluster::start(one_node()).await;
     let (client, cli) = (cluster.client().await, cluster.cli());
-    let [dated, base, next, phrase] = ["dated", "base", "next", "phrase"].map(|name| cluster.path(name));
+    let [dated, base, next, sealed, phrase] =
+        ["dated", "base", "next", "sealed", "phrase"].map(|name| cluster.path(name));
     run_all(
         &cluster,
         &format!(
@@ -102,12 +124,19 @@ async fn refusals_and_dry_runs_change_nothing() {
     )
     .await;
     std::fs::remove_dir_all(&base).unwrap();
-    std::fs::write(&phrase, "a passphrase").unwrap();
+    std::fs::write(&phrase, "the right passphrase").unwrap();
+    cli.expect(0, &format!("restore-point record {sealed} --count 1 --passphrase-file {phrase}")).await;
+    std::fs::write(&phrase, "a mistyped passphrase").unwrap();
     let (before, latest) = (records(&client).await, format!("{dated} --at latest"));
     for (arguments, code, cause) in [
         (format!("{dated} --at 2001-01-01T00:00:00Z --key k"), 3, "before the first"),
         (format!("{next} --key k"), 1, "builds on"),
         (format!("{latest} --key k --passphrase-file {phrase}"), 1, "passphrase"),
+        (
+            format!("{sealed} --at latest --key k --replace --yes --passphrase-file {phrase}"),
+            1,
+            "another passphrase",
+        ),
         (format!("{latest} --prefix typo/ --replace --yes"), 3, "has nothing for"),
         (format!("{latest} --key k"), 1, "--into-existing"),
         (format!("{latest} --key k --replace"), 2, "--yes"),

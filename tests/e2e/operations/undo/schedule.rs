@@ -1,10 +1,11 @@
 //! Restore points that the nodes record by themselves.
 
-use crate::support::{SecuredCluster, Shell, until, until_some};
+use crate::support::{RunExt, SecuredCluster, Shell, until, until_some};
 use serde_json::json;
 use tests::Shape;
 
-/// With tokens and a passphrase, another node continues the points of a killed one. Points stay out of the audit log.
+/// With tokens and a passphrase, another node continues the points of a killed one. Points stay out of the audit log, and
+/// `status` and the metrics give the last one's age.
 #[tokio::test(flavor = "multi_thread")]
 async fn another_node_continues_the_points() {
     let mut secured = SecuredCluster::prepare(&Shape::default()).await;
@@ -28,6 +29,14 @@ async fn another_node_continues_the_points() {
     let token = secured.create_token(json!({"name": "points", "role": "backup"})).await;
     std::fs::write(&token_file, token).unwrap();
     until("there is a point", async || status().await["last_point"].is_string()).await;
+    until("the status and the metric show it", async || {
+        let page = secured.api(1).get("/metrics").await.text();
+        let summary = cli.run("status").await.text();
+        let age = page.lines().find_map(|line| line.strip_prefix("flotilla_restore_point_age_seconds "));
+        age.is_some_and(|seconds| (0.0..600.0).contains(&seconds.parse::<f64>().expect("a number")))
+            && summary.lines().any(|line| line.starts_with("last restore point: ") && line.contains(" ago"))
+    })
+    .await;
     let audit = secured.admin_json(1, "GET /v1/audit", "").await.to_string();
     assert!(!audit.contains("POST /v1/cluster/restore-points"), "{audit}");
     let recorder = async || status().await["running_on"].as_u64();
