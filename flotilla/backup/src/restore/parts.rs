@@ -31,6 +31,7 @@ use crate::datasets::cluster_view::ClusterView;
 use crate::datasets::compare::{CompareOptions, Comparison, DatasetChanges, compare_datasets};
 use crate::datasets::expansion::{DatasetPair, expand_selectors, find_datasets, require_items};
 use crate::datasets::kinds::dataset_kinds;
+use crate::datasets::selector::SelectorSet;
 use crate::datasets::space_roles::SpaceRoles;
 use crate::error::Error;
 use crate::observer::{Question, Stage};
@@ -108,14 +109,20 @@ impl<'a> PartRestore<'a> {
         Ok(comparison)
     }
 
-    /// What a bulk load would change. It adds keys, but replaces each of the backup's trees whole.
+    /// What a bulk load would change. It adds keys, but replaces each of the backup's trees whole, also if their space is selected.
     pub(super) async fn preview_bulk_load(&self) -> Result<Comparison, Error> {
-        let (mut trees, others): (Vec<_>, Vec<_>) =
-            self.expand().await?.into_iter().partition(|pair| pair.kind.name() == TREE_KIND);
+        let is_tree = |pair: &DatasetPair| pair.kind.name() == TREE_KIND;
+        let is_space_of_trees = |pair: &DatasetPair| {
+            !is_tree(pair) && pair.source.dataset == trees::SPACE && pair.destination == pair.source
+        };
+        let (mut others, everything) = (self.expand().await?, SelectorSet::default());
+        let selectors =
+            if others.iter().any(is_space_of_trees) { &everything } else { &self.options.selectors };
+        let mut trees = find_datasets(selectors, &[&self.backup]).await?;
+        trees.retain(is_tree);
+        others.retain(|pair| !is_tree(pair) && !is_space_of_trees(pair));
         let options = CompareOptions { overwrites_held: true, ..self.compare_options(0) };
         let mut comparison = self.compare_pairs(others, options).await?;
-        let loaded = find_datasets(&self.options.selectors, &[&self.backup]).await?;
-        trees.retain(|tree| loaded.iter().any(|it| it.kind.name() == TREE_KIND && it.source == tree.source));
         let options = CompareOptions { deletes: true, ..CompareOptions::default() };
         comparison.datasets.extend(self.compare_pairs(trees, options).await?.datasets);
         Ok(comparison)
