@@ -62,7 +62,8 @@ pub use points::lookup::{FoundBackup, ListedPoint, find_backup_at, find_backup_b
 pub use points::recorder::options::{RecordedPoint, RecorderEvent, RecorderOptions};
 pub use points::recorder::record_points;
 pub use points::supervision::{
-    fetch_point_folder, good_point_record, probe_recorder, report_point_attempt, warn_of_missing_recovery_key,
+    fetch_point_folder, find_recording_folder, good_point_record, probe_recorder, report_point_attempt,
+    warn_of_missing_recovery_key,
 };
 pub use points::time::{PointTime, format_point_time, parse_point_time};
 pub use recovery::Recovery;

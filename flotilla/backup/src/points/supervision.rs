@@ -7,13 +7,30 @@ use crate::cluster::connector::{AdminCall, Context};
 use crate::cluster::space_list::{check_no_restore, fetch_latest_spaces};
 use crate::error::Error;
 use crate::format::draft::check_writable;
+use crate::store::path::BackupPath;
+use crate::store::point_name::group_generations;
 use kvserver::service::RestorePointStatusJson;
 use serde_json::json;
 use shardctrler::BackupRecord;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The subfolder that a schedule has given this cluster in `destination`, if no other points are there; or else `destination`.
+/// A point beside that subfolder would begin a second chain, which a restore without a folder does not search.
+pub async fn find_recording_folder(context: &Context, destination: BackupPath) -> Result<BackupPath, Error> {
+    let names = match destination.entry_names() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(destination),
+        names => names.map_err(|error| destination.io_failure("list", error))?,
+    };
+    let subfolder = fetch_cluster_id(context).await?.filter(|id| names.contains(id));
+    Ok(match subfolder {
+        Some(id) if group_generations(&names).is_empty() => destination.join(id),
+        _ => destination,
+    })
+}
 
 /// Checks, without copying anything, that no restore is under way, the passphrase fits, and the folder takes a file.
 pub async fn probe_recorder(context: &Context, options: &RecorderOptions) -> Result<(), Error> {

@@ -11,7 +11,7 @@ use crate::commands::observer::TerminalObserver;
 use crate::server::backup_runner::{DAMAGED_EXIT_CODE, RecorderMessage};
 use flotilla_backup::{
     Context, Error, Observer, Progress, Question, RecordedPoint, RecorderEvent, RecorderOptions, Stage,
-    good_point_record, probe_recorder, record_points, report_point_attempt,
+    find_recording_folder, good_point_record, probe_recorder, record_points, report_point_attempt,
 };
 use futures_util::future::LocalBoxFuture;
 use serde_json::json;
@@ -82,8 +82,12 @@ pub(super) async fn run(args: &RecordArgs) -> Result<(), Failure> {
     let (folder, node_disk) = (args.storage.resolve(&args.destination)?, args.node_disk.to_node_disk());
     node_disk.check_destination(&folder, &*context.observer).map_err(into_failure)?;
     let mut signals = ShutdownSignalReceiver::install_handlers()?;
+    let mut folder = interruptible(folder)?;
+    if !args.scheduled {
+        folder = run_until_signal(&mut signals, find_recording_folder(&context, folder), "").await?;
+    }
     let options = RecorderOptions {
-        folder: interruptible(folder)?,
+        folder,
         interval: Duration::from_millis(args.policy.every),
         retention: args.policy.keep.clone(),
         count: args.count,

@@ -48,6 +48,9 @@ async fn another_node_continues_the_points() {
 
     assert!(cli.json("restore-point list").await["points"].as_array().unwrap().len() > 1);
     cli.text("restore-point schedule delete").await;
+    let by_hand = format!("{} --count 1 --passphrase-file {}", points.display(), passphrase_file.display());
+    cli.text(&format!("restore-point record {by_hand}")).await;
+    assert_eq!(std::fs::read_dir(&points).unwrap().count(), 1, "a point by hand began another chain");
     let check = format!("flotilla backup check {}", status().await["last_point"]);
     assert!(shell.run(&check).await.stderr.contains("passphrase"));
     shell.text(&format!("{check} --passphrase-file passphrase")).await;
