@@ -68,8 +68,8 @@ pub(super) async fn check_cluster_takes_files(
         if !contents.node_keys.has_only_node_keys(client, name).await? {
             return Err(Error::Failed(format!(
                 "the cluster has buckets, files or topics, or remains of deleted ones, in the space {name}, and those of the \
-                 backup cannot be merged with them: restore into a new cluster and copy from there, or remove that space if it \
-                 holds only an abandoned restore; {ADVICE}"
+                 backup cannot be merged with them: select them with --bucket, --file or --topic, or put everything back \
+                 with --replace; remove that space only if it holds nothing but an abandoned restore; {ADVICE}"
             )));
         }
     }

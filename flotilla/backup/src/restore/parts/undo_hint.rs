@@ -17,8 +17,8 @@ pub(in crate::restore) async fn describe_undo(
 ) -> Result<Option<String>, Error> {
     Ok(fetch_later_point(context, restored_ms).await?.map(|(point, location)| {
         format!(
-            "To undo this restore, select the same destination with --replace from this point. It lacks what was written after \
-             {}.\n  {location}\nRetention may remove it, by default after two hours. To keep it, create the file \
+            "To undo this restore, select the same destination with --replace from this point, and trees with --tree. If the point \
+             has nothing there, delete the destination instead. It lacks what was written after {}.\n  {location}\nRetention may remove it, by default after two hours. To keep it, create the file \
              .{point}{PINNED} beside it.\n",
             point.key.format_time()
         )
