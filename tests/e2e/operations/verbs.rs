@@ -21,10 +21,11 @@ const MISSING_NAMES: &[(&str, &str)] = &[
 const RELEASED_SHOW: &[&str] = &["mapreduce", "pubsub", "stream", "work"];
 
 /// Resources of which a cluster has exactly one.
-const SINGLETONS: &[&str] = &["backup schedule", "replicas", "upgrade"];
+const SINGLETONS: &[&str] = &["backup schedule", "replicas", "restore-point schedule", "upgrade"];
 
 /// Resources that need no cluster.
-const LOCAL: &[&str] = &["backup", "inspect", "lab", "lab exercise", "lab learn", "profile"];
+const LOCAL: &[&str] =
+    &["backup", "inspect", "inspect-backup", "lab", "lab exercise", "lab learn", "profile"];
 
 /// Every `list` prints JSON, and every `show` and `delete` of a missing name exits with 3.
 #[tokio::test(flavor = "multi_thread")]
@@ -33,6 +34,8 @@ async fn all_resources_share_the_verbs() {
     let (cli, completions) = (dev.cli(1), run(["completions", "zsh"]).await.text());
     cli.expect(0, "topic create orders").await;
     cli.expect(0, "file create orders").await;
+    let points = tempfile::tempdir().expect("a directory");
+    cli.expect(0, &format!("restore-point record {} --count 1", points.path().display())).await;
     for resource in resources_with(&completions, "list") {
         let parent = if matches!(resource, "file upload" | "topic group") { "orders" } else { "" };
         for line in cli.text(&format!("{resource} list {parent} --output json")).await.lines() {

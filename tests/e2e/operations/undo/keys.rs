@@ -125,18 +125,11 @@ async fn refusals_and_dry_runs_change_nothing() {
     .await;
     std::fs::remove_dir_all(&base).unwrap();
     std::fs::write(&phrase, "the right passphrase").unwrap();
-    cli.expect(0, &format!("restore-point record {sealed} --count 1 --passphrase-file {phrase}")).await;
-    std::fs::write(&phrase, "a mistyped passphrase").unwrap();
     let (before, latest) = (records(&client).await, format!("{dated} --at latest"));
     for (arguments, code, cause) in [
         (format!("{dated} --at 2001-01-01T00:00:00Z --key k"), 3, "before the first"),
         (format!("{next} --key k"), 1, "builds on"),
         (format!("{latest} --key k --passphrase-file {phrase}"), 1, "passphrase"),
-        (
-            format!("{sealed} --at latest --key k --replace --yes --passphrase-file {phrase}"),
-            1,
-            "another passphrase",
-        ),
         (format!("{latest} --prefix typo/ --replace --yes"), 3, "has nothing for"),
         (format!("{latest} --key k"), 1, "--into-existing"),
         (format!("{latest} --key k --replace"), 2, "--yes"),
@@ -148,6 +141,10 @@ async fn refusals_and_dry_runs_change_nothing() {
     ] {
         cli.run(&format!("restore {arguments}")).await.expect(code, &[cause]);
     }
+    cli.expect(0, &format!("restore-point record {sealed} --count 1 --passphrase-file {phrase}")).await;
+    std::fs::write(&phrase, "a mistyped passphrase").unwrap();
+    let mistyped = format!("restore --at latest --key k --replace --yes --passphrase-file {phrase}");
+    cli.run(&mistyped).await.expect(1, &["another passphrase"]);
     assert_eq!(records(&client).await, before);
     assert!(!cli.text("space list").await.contains("flotilla-restore"));
 }
