@@ -109,7 +109,8 @@ test("an open page shows the messages that follow a restore", BOUNDED, async (t)
   const folder = await mkdtemp(join(tmpdir(), "flotilla-browser-"));
   t.after(() => rm(folder, { recursive: true, force: true }));
   const { page } = await enter(cluster.url(1), "ann");
-  const stored = page.locator("#messages li[data-number]");
+  // A message has the number 0 until the cluster has confirmed it.
+  const stored = page.locator('#messages li[data-number]:not([data-number="0"])');
   await say(page, "kept");
   await stored.getByText("kept").waitFor();
   await cluster.sh(`flotilla backup ${folder}/backup`);
