@@ -69,14 +69,17 @@ class RelayedCluster(Cluster):
         return context
 
     async def _run_relay(self) -> None:
-        tls = self._node_context(ssl.Purpose.CLIENT_AUTH)
+        # Building a context blocks the loop. Done for each connection, that can time out all other handshakes.
+        accepting, dialing = map(self._node_context, (ssl.Purpose.CLIENT_AUTH, ssl.Purpose.SERVER_AUTH))
         for node in self.ids:
-            await asyncio.start_server(partial(self._relay, node), self.host(node), self.ports["peer"], ssl=tls)
+            relay = partial(self._relay, node, dialing)
+            await asyncio.start_server(relay, self.host(node), self.ports["peer"], ssl=accepting)
         await asyncio.Event().wait()
 
-    async def _relay(self, node: int, from_caller: StreamReader, to_caller: StreamWriter) -> None:
+    async def _relay(
+        self, node: int, tls: ssl.SSLContext | None, from_caller: StreamReader, to_caller: StreamWriter
+    ) -> None:
         with suppress(OSError, EOFError), closing(to_caller):
-            tls = self._node_context(ssl.Purpose.SERVER_AUTH)
             hello = await from_caller.readexactly(CALLER.stop)
             from_called, to_called = await asyncio.open_connection(self.host(node), self.ports["peer"] + 1, ssl=tls)
             hold = partial(self._hold, {node, int.from_bytes(hello[CALLER], "little")} - {0})
