@@ -149,15 +149,35 @@ impl LocalCluster {
         servers: &mut ServerProcesses,
         time: Duration,
     ) -> Result<()> {
+        self.poll_nodes("flotilla's nodes are ready", "/readyz", nodes, servers, time).await
+    }
+
+    /// Waits until each node accepts the credentials: a ready node may not have loaded a token yet.
+    ///
+    /// # Errors
+    /// A node exited or did not accept them in time.
+    pub(crate) async fn wait_until_authorized(&self, servers: &mut ServerProcesses) -> Result<()> {
+        self.poll_nodes("flotilla's nodes accept the token", "/v1/status", &self.http, servers, START_TIME)
+            .await
+    }
+
+    async fn poll_nodes(
+        &self,
+        what: &str,
+        path: &str,
+        nodes: &[String],
+        servers: &mut ServerProcesses,
+        time: Duration,
+    ) -> Result<()> {
         let pages = self.http_client()?;
-        let ready = async || {
+        let succeeds = async || {
             for node in nodes {
-                let answer = pages.get(self.credentials.url(node, "/readyz")).send().await?;
+                let answer = pages.get(self.credentials.url(node, path)).send().await?;
                 answer.error_for_status()?;
             }
             Ok(())
         };
-        servers.poll_until("flotilla's nodes are ready", time, ready).await
+        servers.poll_until(what, time, succeeds).await
     }
 
     /// A client of the nodes, with its own connections.

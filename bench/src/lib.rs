@@ -16,6 +16,7 @@
 
 mod cleanup;
 mod cluster;
+mod command;
 mod compat;
 mod connection;
 mod coordination;

@@ -5,6 +5,7 @@
 //! All servers stay up: an idle one costs only heartbeats, while a suspended one would resume with elections.
 
 mod comparison;
+mod connector;
 mod coordination;
 mod etcd;
 mod etcd_client;
@@ -13,13 +14,13 @@ mod http;
 mod kubernetes;
 mod redis;
 mod redis_client;
+mod security;
 mod store;
 mod znode_creation;
 mod zookeeper;
 mod zookeeper_client;
 
 use crate::cleanup::BenchOutcome;
-use crate::cluster::LocalCluster;
 use crate::disk::DiskCounters;
 use crate::harness::HarnessArgs;
 use crate::keys::{KeyDistribution, KeyGenerator};
@@ -34,6 +35,7 @@ use crate::table::Table;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 use comparison::{RoundSample, SystemRow};
+use security::SecurityFiles;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use store::{NativeClient, StoreWorker, SystemClients};
@@ -71,6 +73,9 @@ pub struct PeersArgs {
     /// Drive flotilla through its etcd endpoint, with the same client as etcd.
     #[arg(long)]
     etcd_endpoint: bool,
+    /// Use TLS for clients and between nodes, and a token with each request, in both systems. Needs --vs etcd.
+    #[arg(long)]
+    secure: bool,
     /// The etcd to start, 3.4 or newer.
     #[arg(long, value_name = "PATH", default_value = "etcd")]
     etcd: PathBuf,
@@ -133,7 +138,7 @@ impl ComparisonWorkload {
 /// One of the systems, as far as it has been started.
 #[derive(Debug)]
 enum RunningSystem {
-    Flotilla(LocalCluster),
+    Flotilla(flotilla::FlotillaCluster),
     EtcdEndpoint(etcd::EtcdCluster),
     Etcd(etcd::EtcdCluster),
     Redis(redis::RedisServer),
@@ -153,7 +158,7 @@ impl RunningSystem {
 
     fn pids(&self) -> &[u32] {
         match self {
-            Self::Flotilla(cluster) => &cluster.pids,
+            Self::Flotilla(cluster) => &cluster.nodes.pids,
             Self::EtcdEndpoint(cluster) | Self::Etcd(cluster) => &cluster.pids,
             Self::Redis(server) => &server.pids,
             Self::ZooKeeperEndpoint(ensemble) | Self::ZooKeeper(ensemble) => &ensemble.pids,
@@ -163,7 +168,7 @@ impl RunningSystem {
     /// Connects anew: the leader may have changed.
     async fn connect(&self) -> Result<SystemClients> {
         let connected = match self {
-            Self::Flotilla(cluster) => flotilla::connect(cluster).await,
+            Self::Flotilla(cluster) => cluster.connect().await,
             Self::EtcdEndpoint(cluster) | Self::Etcd(cluster) => cluster.connect().await,
             Self::Redis(server) => server.connect().await,
             Self::ZooKeeperEndpoint(ensemble) | Self::ZooKeeper(ensemble) => ensemble.connect().await,
@@ -249,6 +254,7 @@ async fn start_systems(
     flotilla: &Path,
     servers: &mut ServerProcesses,
 ) -> Result<Vec<RunningSystem>> {
+    ensure!(!args.secure || args.vs == [ComparedSystem::Etcd], "--secure needs --vs etcd");
     if args.vs.contains(&ComparedSystem::Zookeeper) {
         ensure!(args.vs.len() == 1 && !args.etcd_endpoint, "--vs zookeeper goes with no other system");
         return Ok(vec![
@@ -258,13 +264,18 @@ async fn start_systems(
             RunningSystem::ZooKeeper(zookeeper::ZooKeeperEnsemble::start(servers, &args.zookeeper).await?),
         ]);
     }
-    let dir = servers.dir.clone();
+    let security = if args.secure { Some(SecurityFiles::generate(flotilla, servers).await?) } else { None };
+    let security = security.as_ref();
     let mut peers = vec![match args.etcd_endpoint {
-        true => RunningSystem::EtcdEndpoint(etcd::EtcdCluster::start_flotilla(servers, flotilla).await?),
-        false => RunningSystem::Flotilla(LocalCluster::start(servers, flotilla, &dir, &[]).await?),
+        true => {
+            RunningSystem::EtcdEndpoint(etcd::EtcdCluster::start_flotilla(servers, flotilla, security).await?)
+        }
+        false => RunningSystem::Flotilla(
+            flotilla::FlotillaCluster::start(servers, flotilla, None, security).await?,
+        ),
     }];
     if args.vs.contains(&ComparedSystem::Etcd) {
-        peers.push(RunningSystem::Etcd(etcd::EtcdCluster::start(servers, &args.etcd).await?));
+        peers.push(RunningSystem::Etcd(etcd::EtcdCluster::start(servers, &args.etcd, security).await?));
     }
     if args.vs.contains(&ComparedSystem::Redis) {
         peers.push(RunningSystem::Redis(redis::RedisServer::start(servers, &args.redis).await?));
@@ -408,5 +419,12 @@ mod tests {
     async fn failures_leave_nothing_behind() {
         let run = async |args: &PeersArgs, flotilla: &Path| run(args, flotilla, std::future::pending()).await;
         assert_fails_to_start(&["--keys", "1"], run, "cannot start /nowhere/flotilla").await;
+    }
+
+    /// A secure flotilla is never compared with a system that would run in plaintext.
+    #[tokio::test]
+    async fn only_etcd_is_compared_securely() {
+        let run = async |args: &PeersArgs, flotilla: &Path| run(args, flotilla, std::future::pending()).await;
+        assert_fails_to_start(&["--secure"], run, "--secure needs --vs etcd").await;
     }
 }

@@ -5,7 +5,6 @@
 
 mod certificates;
 mod check;
-mod command;
 mod expected_value;
 mod failures;
 mod row;

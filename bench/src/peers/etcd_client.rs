@@ -1,9 +1,11 @@
-//! As much of etcd's gRPC interface as is needed: keys and values, transactions, leases, watches, and which node leads.
+//! As much of etcd's gRPC interface as is needed: keys and values, transactions, leases, watches, users, and which node leads.
 
+pub(super) mod auth;
 mod grpc;
 pub(super) mod streams;
 mod wire;
 
+use super::connector::Connector;
 use anyhow::{Context, Result, bail, ensure};
 use grpc::GrpcChannel;
 use std::sync::Arc;
@@ -23,8 +25,8 @@ pub(super) struct EtcdClient {
 
 impl EtcdClient {
     /// Connects to the node that answers clients at `address`.
-    pub(super) async fn connect(address: &str) -> Result<Self> {
-        Ok(Self { channel: Arc::new(GrpcChannel::connect(address).await?) })
+    pub(super) async fn connect(address: &str, connector: &Connector) -> Result<Self> {
+        Ok(Self { channel: Arc::new(GrpcChannel::connect(address, connector).await?) })
     }
 
     /// The node's version, where it leads.

@@ -1,17 +1,17 @@
 //! Single requests over plain HTTP/1.1, the same for each system: persistent connections, one request in flight on each, no
 //! batching.
 
+use super::connector::{Connector, Socket};
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::{self, SendRequest, handshake};
-use hyper::header::{CONTENT_TYPE, HOST};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use std::pin::pin;
-use tokio::net::TcpStream;
 
 /// Which paths and bodies a system understands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,25 +28,27 @@ pub(super) struct HttpEndpoint {
     pub(super) dialect: HttpApiDialect,
     /// `host:port`.
     pub(super) address: String,
+    pub(super) connector: Connector,
 }
 
 impl HttpEndpoint {
     /// A connection of its own.
     pub(super) async fn connect(&self) -> Result<HttpConnection> {
         let context = || format!("cannot connect to {}", self.address);
-        let stream = TcpStream::connect(&self.address).await.with_context(context)?;
-        stream.set_nodelay(true)?;
+        let stream = self.connector.connect(&self.address, "http/1.1").await?;
         let (sender, wire) = handshake(TokioIo::new(stream)).await.with_context(context)?;
         Ok(HttpConnection { gateway: self.clone(), sender, wire: Some(Box::new(wire)) })
     }
 }
+
+type Wire = http1::Connection<TokioIo<Box<dyn Socket>>, Full<Bytes>>;
 
 /// A connection, for one request after the other.
 pub(super) struct HttpConnection {
     gateway: HttpEndpoint,
     sender: SendRequest<Full<Bytes>>,
     /// The connection's I/O, polled by the requesting task to save two wakeups per request. `None` once it has closed.
-    wire: Option<Box<http1::Connection<TokioIo<TcpStream>, Full<Bytes>>>>,
+    wire: Option<Box<Wire>>,
 }
 
 impl HttpConnection {
@@ -63,12 +65,15 @@ impl HttpConnection {
     }
 
     async fn send_request(&mut self, spec: HttpRequestSpec) -> Result<Bytes> {
-        let request = Request::builder()
+        let mut request = Request::builder()
             .method(spec.method)
             .uri(spec.path)
             .header(HOST, &self.gateway.address)
             .header(CONTENT_TYPE, spec.content_type)
             .body(Full::new(spec.body))?;
+        if let Some(token) = &self.gateway.connector.token {
+            request.headers_mut().insert(AUTHORIZATION, token.clone());
+        }
         let (status, body) = self.exchange(request).await?;
         ensure!(status.is_success(), "{status}: {}", String::from_utf8_lossy(&body));
         Ok(body)
@@ -183,7 +188,7 @@ mod tests {
                 stream.write_all(answer.as_bytes()).await.expect("a reader");
             }
         });
-        HttpEndpoint { dialect: HttpApiDialect::Flotilla, address }
+        HttpEndpoint { dialect: HttpApiDialect::Flotilla, address, connector: Connector::default() }
     }
 
     /// A connection is used again, and a refusal is an error with the server's words.

@@ -37,7 +37,7 @@ impl SystemClients {
             return Ok(Some(StoreConnection::Native(self.natives[index].clone())));
         }
         let Some(gateway) = &self.http else { return Ok(None) };
-        Ok(Some(StoreConnection::Http(gateway.connect().await?)))
+        Ok(Some(StoreConnection::Http(Box::new(gateway.connect().await?))))
     }
 }
 
@@ -88,7 +88,7 @@ impl NativeClient {
 /// One worker's connection.
 pub(super) enum StoreConnection {
     Native(NativeClient),
-    Http(HttpConnection),
+    Http(Box<HttpConnection>),
 }
 
 /// Puts or gets, one after the other.

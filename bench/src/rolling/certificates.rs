@@ -1,8 +1,8 @@
 //! Generates node certificates with `flotilla cert` and rotates the authority on running nodes, as described in
 //! docs/reference/security.md.
 
-use super::command;
 use crate::cluster::{LocalCluster, NODES};
+use crate::command;
 use crate::servers::{START_TIME, ServerProcesses};
 use anyhow::{Context, Result, ensure};
 use client::Credentials;

@@ -1,8 +1,8 @@
 //! The changes applied to a cluster under load. Each stage leaves all nodes ready.
 
 use super::certificates::Certificates;
-use super::command;
 use crate::cluster::LocalCluster;
+use crate::command;
 use crate::servers::ServerProcesses;
 use anyhow::Result;
 use std::fmt;

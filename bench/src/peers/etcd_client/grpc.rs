@@ -1,5 +1,6 @@
-//! A gRPC client over plain HTTP/2, without compression or deadlines. It never repeats a call.
+//! A gRPC client over HTTP/2, without compression or deadlines. It never repeats a call.
 
+use crate::peers::connector::Connector;
 use anyhow::{Context, Result, ensure};
 use bytes::{Buf, Bytes, BytesMut};
 use h2::client::{Builder, SendRequest};
@@ -7,11 +8,7 @@ use h2::{RecvStream, SendStream};
 use hyper::http::uri::{Authority, PathAndQuery, Scheme};
 use hyper::http::{HeaderMap, HeaderValue, Request, Uri, header};
 use percent_encoding::percent_decode;
-use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio::sync::RwLock;
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The defaults of hyper's client, and so of most gRPC clients in Rust.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
@@ -22,12 +19,16 @@ const INITIAL_STREAMS_MAX: usize = 100;
 /// The limit of etcd's own client.
 const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 
+/// Where etcd expects the token of a login.
+const TOKEN_HEADER: &str = "token";
+
 /// A compression flag and a big-endian length precede each message.
 const PREFIX_BYTES: usize = 5;
 
 /// One connection. If it closes, the calls in flight fail and the next call reconnects.
 pub(super) struct GrpcChannel {
     address: Authority,
+    connector: Connector,
     sender: RwLock<SendRequest<Bytes>>,
 }
 
@@ -39,8 +40,9 @@ pub(super) struct GrpcCall {
 }
 
 impl GrpcChannel {
-    pub(super) async fn connect(address: &str) -> Result<Self> {
-        Ok(Self { address: address.parse()?, sender: RwLock::new(handshake(address).await?) })
+    pub(super) async fn connect(address: &str, connector: &Connector) -> Result<Self> {
+        let sender = RwLock::new(handshake(address, connector).await?);
+        Ok(Self { address: address.parse()?, connector: connector.clone(), sender })
     }
 
     pub(super) async fn call_unary(&self, method: &'static str, request: &[u8]) -> Result<Bytes> {
@@ -56,11 +58,15 @@ impl GrpcChannel {
     }
 
     async fn start(&self, method: &'static str, request: &[u8], is_last: bool) -> Result<GrpcCall> {
-        let origin = Uri::builder().scheme(Scheme::HTTP).authority(self.address.clone());
-        let head = Request::post(origin.path_and_query(PathAndQuery::from_static(method)).build()?)
+        let scheme = if self.connector.encrypts() { Scheme::HTTPS } else { Scheme::HTTP };
+        let origin = Uri::builder().scheme(scheme).authority(self.address.clone());
+        let mut head = Request::post(origin.path_and_query(PathAndQuery::from_static(method)).build()?)
             .header(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"))
             .header(header::TE, HeaderValue::from_static("trailers"))
             .body(())?;
+        if let Some(token) = &self.connector.token {
+            head.headers_mut().insert(TOKEN_HEADER, token.clone());
+        }
         let message = frame_message(request)?;
         let (response, mut requests) = self.ready_sender().await?.send_request(head, false)?;
         let sent = requests.send_data(message, is_last);
@@ -80,7 +86,7 @@ impl GrpcChannel {
         let mut sender = self.sender.write().await;
         // Another call may have reconnected meanwhile.
         if sender.clone().ready().await.is_err() {
-            *sender = Box::pin(handshake(self.address.as_str())).await?;
+            *sender = Box::pin(handshake(self.address.as_str(), &self.connector)).await?;
         }
         Ok(sender.clone())
     }
@@ -108,9 +114,8 @@ impl GrpcCall {
     }
 }
 
-async fn handshake(address: &str) -> Result<SendRequest<Bytes>> {
-    let socket = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await??;
-    socket.set_nodelay(true)?;
+async fn handshake(address: &str, connector: &Connector) -> Result<SendRequest<Bytes>> {
+    let socket = connector.connect(address, "h2").await?;
     let (sender, connection) = Builder::new()
         .initial_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)

@@ -1,5 +1,6 @@
 //! The messages of etcd's gRPC interface that are needed here, with the fields that are: others are skipped when read,
-//! and have their defaults where they are not written. Field numbers are those of etcd's `rpc.proto` and `kv.proto`.
+//! and have their defaults where they are not written. Field numbers are those of etcd's `rpc.proto`, `kv.proto` and
+//! `auth.proto`.
 
 use prost::Message;
 
@@ -166,6 +167,53 @@ pub(super) struct StatusResponse {
     /// The member that leads; 0 where none does.
     #[prost(uint64, tag = "4")]
     pub(super) leader: u64,
+}
+
+/// etcd's `AuthUserAddRequest` and `AuthenticateRequest`.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct UserRequest {
+    #[prost(string, tag = "1")]
+    pub(super) name: String,
+    #[prost(string, tag = "2")]
+    pub(super) password: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct AuthenticateResponse {
+    #[prost(string, tag = "2")]
+    pub(super) token: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct RoleAddRequest {
+    #[prost(string, tag = "1")]
+    pub(super) name: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct GrantRoleRequest {
+    #[prost(string, tag = "1")]
+    pub(super) user: String,
+    #[prost(string, tag = "2")]
+    pub(super) role: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct GrantPermissionRequest {
+    #[prost(string, tag = "1")]
+    pub(super) role: String,
+    #[prost(message, optional, tag = "2")]
+    pub(super) permission: Option<Permission>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Permission {
+    #[prost(int32, tag = "1")]
+    pub(super) kind: i32,
+    #[prost(bytes = "vec", tag = "2")]
+    pub(super) key: Vec<u8>,
+    #[prost(bytes = "vec", tag = "3")]
+    pub(super) range_end: Vec<u8>,
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ const TIME_MAX: Duration = Duration::from_secs(60);
 ///
 /// # Errors
 /// The program cannot start, times out or fails; includes its stderr.
-pub(super) async fn run(program: &Path, arguments: impl IntoIterator<Item: AsRef<OsStr>>) -> Result<()> {
+pub(crate) async fn run(program: &Path, arguments: impl IntoIterator<Item: AsRef<OsStr>>) -> Result<()> {
     let mut command = Command::new(program);
     command.args(arguments).env_clear().stdin(Stdio::null()).process_group(0).kill_on_drop(true);
     let command_line: Vec<_> = command.as_std().get_args().map(OsStr::to_string_lossy).collect();
