@@ -19,8 +19,8 @@ from concurrent.futures import ThreadPoolExecutor
 from statistics import median
 
 import harness
+from comparison.records import emit, exit_code
 
-ROUNDS = 3
 MIB = 1 << 20
 
 
@@ -71,25 +71,28 @@ def main() -> int:
     parser.add_argument("--mib", type=int, default=64, help="the size of all values")
     parser.add_argument("--value-bytes", type=int, default=1024)
     parser.add_argument("--rate", type=int, default=1000, help="puts per second")
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--seconds", type=int, default=6, help="of the puts alone; beside backups, 8/3 of that")
     parser.add_argument("--port", type=int, default=17400, help="the first of six ports")
     options = parser.parse_args()
     with harness.Cluster(options.binary, {"http": options.port, "peer": options.port + 3}) as cluster:
         cluster.start_nodes()
         fill(cluster, options)
         idle, alone, beside = [], [], []
-        for _ in range(ROUNDS):
-            alone.append(put_p99_ms(cluster, options.rate, 6))
+        for _ in range(options.rounds):
+            alone.append(put_p99_ms(cluster, options.rate, options.seconds))
             idle.append(back_up(cluster))
             with ThreadPoolExecutor() as pool:
-                load = pool.submit(put_p99_ms, cluster, options.rate, 16)
+                load = pool.submit(put_p99_ms, cluster, options.rate, options.seconds * 8 // 3)
                 loaded = back_up(cluster)
                 while not load.done():
                     back_up(cluster)
             beside.append(load.result())
+            emit(mib=options.mib, idle=idle[-1], loaded=loaded, p99_alone_ms=alone[-1], p99_beside_ms=beside[-1])
             print(f"idle {idle[-1]:.0f} MiB/s, under load {loaded:.1f}; p99 {alone[-1]:.2f} ms, then {beside[-1]:.2f}")
     ratio = median(beside) / median(alone)
     print(f"median: {median(idle):.0f} MiB/s, and {ratio:.2f} times the p99")
-    return int(median(idle) < 50 or ratio > 1.5)
+    return exit_code(median(idle) >= 50 and ratio <= 1.5)
 
 
 if __name__ == "__main__":

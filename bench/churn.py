@@ -36,6 +36,7 @@ from statistics import median
 from typing import Any
 
 import harness
+from comparison.records import emit, exit_code
 
 MIB = 1 << 20
 PERIODS = 6
@@ -267,10 +268,13 @@ def main() -> int:
         print_series(periods)
         were_served = all(client.result() for client in clients)
         peak_mib = max(cluster.memory_bytes("VmHWM")) / MIB
+    for sixth, period in enumerate(periods, 1):
+        for resident, allocated in zip(mebibytes(period, RESIDENT), mebibytes(period, ALLOCATED), strict=True):
+            emit(sixth=sixth, anonymous_mib=resident, allocated_mib=allocated)
     pairs = zip(*(mebibytes(periods[index], ALLOCATED, RESIDENT) for index in (WARM_UP_PERIODS, -1)), strict=True)
     is_flat = all(last - first <= max(NOISE_MIB, first * GROWTH_SHARE_MAX) for first, last in pairs)
     print(f"memory {'is flat' if is_flat else 'grows'}; the peak was {peak_mib:.0f} MiB")
-    return 0 if were_served and is_flat and peak_mib <= options.limit_mib else 1
+    return exit_code(were_served and is_flat and peak_mib <= options.limit_mib)
 
 
 if __name__ == "__main__":

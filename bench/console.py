@@ -15,6 +15,7 @@ from functools import partial
 from statistics import median
 
 import harness
+from comparison.records import emit, exit_code
 
 ROUNDS = 5
 SECONDS_MAX = 0.3
@@ -55,8 +56,9 @@ def main() -> int:
         for path in LISTS + OTHER_PAGES:
             times = [load_seconds(cluster, path) for _ in range(ROUNDS)]
             medians.append(median(times))
+            emit(path=path, first_ms=times[0] * 1e3, median_ms=medians[-1] * 1e3)
             print(f"{path}: first {times[0]:.3f} s, median {medians[-1]:.3f} s")
-    return int(max(medians) > SECONDS_MAX)
+    return exit_code(max(medians) <= SECONDS_MAX)
 
 
 if __name__ == "__main__":

@@ -27,6 +27,7 @@ import urllib.request
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from comparison.records import emit
 from harness import Cluster, Process, installed, is_ok, wait_for
 
 INTERVAL_MS = 15_000
@@ -160,6 +161,8 @@ def compare(servers: list[MetricServer], rounds: int, start_s: int, end_s: int, 
         for server in servers[:: -1 if number % 2 else 1]:
             times_s[server.name].append(server.graph(start_s, end_s, step_s)[0])
     for name, each in times_s.items():
+        for seconds in each:
+            emit(step_s=step_s, server=name, ms=seconds * 1e3)
         spread = f"{min(each) * 1e3:,.0f} to {max(each) * 1e3:,.0f}"
         print(f"step {step_s} s, {len(first)} values, {name}: {statistics.median(each) * 1e3:,.0f} ms ({spread})")
 
@@ -192,6 +195,7 @@ def main() -> None:
             compare(servers, options.rounds, start_s, end_s, step_s)
         for server, before in zip(servers, idle_bytes, strict=True):
             peak = server.process.memory_bytes("VmHWM")
+            emit(server=server.name, idle_mib=before >> 20, peak_mib=peak >> 20)
             print(f"peak memory, {server.name}: {peak >> 20} MiB; {before >> 20} MiB before the queries")
 
 

@@ -27,6 +27,7 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
+from comparison.records import emit
 from harness import Cluster, cpu_seconds, fetch
 
 PORT = 7600
@@ -203,6 +204,8 @@ def measure(args: argparse.Namespace, site: Site) -> None:
         sys.exit(f"the results differ: {results}")
     print("| | seconds | from | to | of the processors |\n|---|---|---|---|---|")
     for row, row_timings in timings.items():
+        for timing in row_timings:
+            emit(program=row, seconds=timing.time, cpu_s=timing.processors)
         seconds = [one.time for one in row_timings]
         processors = statistics.median(one.processors for one in row_timings)
         print(f"| {row} | {statistics.median(seconds):.1f} | {min(seconds):.1f} | {max(seconds):.1f} | {processors:.1f} |")

@@ -27,8 +27,8 @@ from functools import partial
 from statistics import median
 
 import harness
+from comparison.records import emit, exit_code
 
-ROUNDS = 5
 MIB = 1 << 20
 VALUE_BYTES = 4096
 HOT_KEYS = 10_000
@@ -50,8 +50,10 @@ def load(cluster: harness.Cluster, column: str, workload: str, keys: int, *flags
     return float(json.loads(cluster.command("bench", "load", *words).splitlines()[-1])[column])
 
 
-def compare(what: str, ours: Callable[[], float], baseline: Callable[[], float]) -> None:
-    pairs = [(ours(), baseline()) for _ in range(ROUNDS)]
+def compare(what: str, ours: Callable[[], float], baseline: Callable[[], float], rounds: int, **fields: object) -> None:
+    pairs = [(ours(), baseline()) for _ in range(rounds)]
+    for first, second in pairs:
+        emit(comparison=what, ours=first, baseline=second, **fields)
     ratios = sorted(first / second for first, second in pairs)
     first, second = (median(column) for column in zip(*pairs, strict=True))
     print(f"{what}: {first:,.1f} against {second:,.1f}, {median(ratios):.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f})")
@@ -71,7 +73,7 @@ def drop_page_cache(cluster: harness.Cluster, nodes: list[int]) -> None:
             continue  # The node has removed it.
 
 
-def fio_reads_per_second(cluster: harness.Cluster) -> float:
+def fio_reads_per_second(cluster: harness.Cluster, seconds: int) -> float:
     """Random reads of a value's size from the first node's value files, past the page cache."""
     job = [
         "--name=values",
@@ -82,7 +84,7 @@ def fio_reads_per_second(cluster: harness.Cluster) -> float:
         "--file_service_type=random",
     ]
     job += [f"--opendir={cluster.data_folder(1) / 'values'}", f"--bs={VALUE_BYTES}", f"--iodepth={IN_FLIGHT}"]
-    job += ["--runtime=5", "--time_based", "--output-format=json"]
+    job += [f"--runtime={seconds}", "--time_based", "--output-format=json"]
     report = subprocess.run([harness.installed("fio"), *job], capture_output=True, text=True, check=True).stdout
     return float(json.loads(report[report.index("{") :])["jobs"][0]["read"]["iops"])
 
@@ -103,27 +105,33 @@ def read_sample(cluster: harness.Cluster, node: int, keys: int) -> list[bytes]:
     return [harness.fetch("GET", cluster.url(path, node)) for path in paths]
 
 
-def measure_speed(cluster: harness.Cluster, in_memory: harness.Cluster, keys: int) -> None:
+def measure_speed(cluster: harness.Cluster, in_memory: harness.Cluster, keys: int, rounds: int, seconds: int) -> None:
     def hot_gets(of: harness.Cluster) -> float:
-        return load(of, "ops_per_s", "get", HOT_KEYS, "--seconds=5")
+        return load(of, "ops_per_s", "get", HOT_KEYS, f"--seconds={seconds}")
 
     def cold_gets() -> float:
         drop_page_cache(cluster, list(cluster.ids))
-        return load(cluster, "ops_per_s", "get", keys, "--seconds=4")
+        return load(cluster, "ops_per_s", "get", keys, f"--seconds={max(1, seconds - 1)}")
 
     def put_p99_ms(of: harness.Cluster, keys: int) -> float:
-        flags = [f"--value-bytes={VALUE_BYTES}", f"--rate={PUTS_PER_SECOND}", "--seconds=10"]
+        flags = [f"--value-bytes={VALUE_BYTES}", f"--rate={PUTS_PER_SECOND}", f"--seconds={2 * seconds}"]
         return load(of, "p99_ms", "put", keys, *flags)
 
     hot_gets(cluster)  # Brings the hot set into memory.
-    compare("hot gets/s, and in memory", lambda: hot_gets(cluster), lambda: hot_gets(in_memory))
+    compare("hot gets/s, and in memory", lambda: hot_gets(cluster), lambda: hot_gets(in_memory), rounds)
     hits, misses = total(cluster, "flotilla_value_hits_total"), total(cluster, "flotilla_value_misses_total")
-    compare("cold gets/s, and fio", cold_gets, lambda: fio_reads_per_second(cluster))
+    compare("cold gets/s, and fio", cold_gets, lambda: fio_reads_per_second(cluster, seconds), rounds)
     hits = total(cluster, "flotilla_value_hits_total") - hits
     misses = total(cluster, "flotilla_value_misses_total") - misses
+    emit(from_files_percent=100 * misses / (hits + misses))
     print(f"  {misses / (hits + misses):.0%} of these gets read from files")
     evicted = total(cluster, "flotilla_value_evicted_bytes_total")
-    compare("p99 ms of puts, and in memory", lambda: put_p99_ms(cluster, keys), lambda: put_p99_ms(in_memory, HOT_KEYS))
+    compare(
+        "p99 ms of puts, and in memory",
+        lambda: put_p99_ms(cluster, keys),
+        lambda: put_p99_ms(in_memory, HOT_KEYS),
+        rounds,
+    )
     evicted = total(cluster, "flotilla_value_evicted_bytes_total") - evicted
     print(f"  the nodes evicted {evicted / MIB:,.0f} MiB meanwhile")
     if total(in_memory, "flotilla_value_misses_total") > 0:
@@ -138,21 +146,24 @@ def measure_values(cluster: harness.Cluster, in_memory: harness.Cluster, options
         each.start_nodes([f"memory_bytes_max={limit}"])
     fill(cluster, keys, VALUE_BYTES)
     fill(in_memory, HOT_KEYS, VALUE_BYTES)
-    measure_speed(cluster, in_memory, keys)
+    measure_speed(cluster, in_memory, keys, options.rounds, options.seconds)
     expected, peaks = read_sample(cluster, 1, keys), cluster.memory_bytes("VmHWM")
     for node in cluster.ids:
         cluster.nodes[node].stop(signal.SIGTERM)
-        print(f"node {node} is ready {start_until_ready(cluster, node):.1f} s after its start")
+        emit(ready_s=(seconds := start_until_ready(cluster, node)))
+        print(f"node {node} is ready {seconds:.1f} s after its start")
     peaks += cluster.memory_bytes("VmHWM")
     cluster.nodes[3].stop()
     shutil.rmtree(cluster.data_folder(3))
-    print(f"node 3 is ready {start_until_ready(cluster, 3):.1f} s after its start with an empty disk")
+    emit(rebuilt_s=(seconds := start_until_ready(cluster, 3)))
+    print(f"node 3 is ready {seconds:.1f} s after its start with an empty disk")
     cluster.command("ready", f"--timeout={REBUILD_TIMEOUT_S}s")
     for node in cluster.ids:
         if read_sample(cluster, node, keys) != expected:
             raise AssertionError(f"node {node} has other values")
     peaks += cluster.memory_bytes("VmHWM")
     print(f"peak MiB under load, after the restarts and after the replacement: {[peak // MIB for peak in peaks]}")
+    emit(peak_mib=max(peaks) // MIB, limit_mib=options.limit_mib)
     return bool(max(peaks) <= limit)
 
 
@@ -164,13 +175,16 @@ def measure_keys(cluster: harness.Cluster, small: harness.Cluster, options: argp
         fill(cluster, keys, 256)
         compare(
             f"puts/s with {keys:,} keys, and with {HOT_KEYS:,}",
-            partial(load, cluster, "ops_per_s", "put", keys, "--seconds=5"),
-            partial(load, small, "ops_per_s", "put", HOT_KEYS, "--seconds=5"),
+            partial(load, cluster, "ops_per_s", "put", keys, f"--seconds={options.seconds}"),
+            partial(load, small, "ops_per_s", "put", HOT_KEYS, f"--seconds={options.seconds}"),
+            options.rounds,
+            keys=keys,
         )
         for node in cluster.ids:
             cluster.nodes[node].stop()
             seconds = start_until_ready(cluster, node)
             mib = cluster.nodes[node].memory_bytes("RssAnon") // MIB
+            emit(keys=keys, ready_s=seconds, anonymous_mib=mib)
             values = cluster.metric(node, "flotilla_value_memory_bytes") / MIB
             print(f"node {node} is ready {seconds:.1f} s after its start, in {mib} MiB, {values:.0f} of them values")
 
@@ -182,6 +196,8 @@ def main() -> int:
     parser.add_argument("--gib", type=float, default=5, help="values: their size")
     parser.add_argument("--limit-mib", type=int, default=512, help="values: each node's memory limit")
     parser.add_argument("--keys", default="1000000,10000000", help="keys: their numbers, ascending")
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--seconds", type=int, default=5, help="of a rate; a p99 takes twice as long")
     parser.add_argument("--port", type=int, default=17500, help="the first of twelve ports")
     options = parser.parse_args()
 
@@ -190,7 +206,7 @@ def main() -> int:
 
     with new_cluster(options.port) as cluster, new_cluster(options.port + 6) as baseline:
         if options.part == "values":
-            return 0 if measure_values(cluster, baseline, options) else 1
+            return exit_code(measure_values(cluster, baseline, options))
         measure_keys(cluster, baseline, options)
     return 0
 

@@ -19,6 +19,7 @@ import time
 from collections.abc import Iterable
 from pathlib import Path
 
+from comparison.records import emit, exit_code
 from comparison.rounds import medians
 from comparison.redis_peer import REDIS, SYNC_EACH_WRITE, leader_port, running
 
@@ -89,6 +90,9 @@ def compare_pops(ours: Connection, theirs: Connection, rounds: int) -> bool:
             readings.append((ours.time_ms(pop), theirs.time_ms(pop), ours.time_ms([["SET", "commit", "v"]])))
             for connection in (ours, theirs):
                 connection.fill("l", 10_000)
+        for own, other, _ in readings:
+            emit(command=command, server="flotilla", ms=own)
+            emit(command=command, server="Redis", ms=other)
         own, other, commit = medians(readings)
         target = 2 * other + commit
         print(f"{command} 10,000 of 100,000: flotilla {own:.1f} ms, Redis {other:.1f} ms, a commit {commit:.1f} ms, target {target:.1f} ms")
@@ -129,8 +133,8 @@ def main() -> None:
         ours, theirs = Connection(leader_port(cluster)), Connection(REDIS)
         if arguments.all:
             compare_all(ours, theirs, arguments.count)
-        elif not compare_pops(ours, theirs, arguments.rounds):
-            sys.exit(1)
+        else:
+            sys.exit(exit_code(compare_pops(ours, theirs, arguments.rounds)))
 
 
 if __name__ == "__main__":

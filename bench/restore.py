@@ -19,6 +19,7 @@ from statistics import median
 
 import harness
 from backup import MIB, import_keys, wait_until_idle
+from comparison.records import emit, exit_code
 
 RATIO_MIN = 0.6
 
@@ -30,6 +31,7 @@ def time_command(cluster: harness.Cluster, verb: str, folder: Path, keys: int) -
     cluster.command(verb, str(folder))
     seconds = time.monotonic() - began
     nodes, own = cluster.cpu_seconds() - nodes, harness.cpu_seconds(os.getpid(), True) - own
+    emit(verb=verb, command_cpu_us=own / keys * 1e6, nodes_cpu_us=nodes / keys * 1e6)
     print(f"  {verb}: {seconds:.1f} s; CPU a key: command {own / keys * 1e6:.1f} µs, nodes {nodes / keys * 1e6:.1f} µs")
     return seconds
 
@@ -67,11 +69,14 @@ def main() -> int:
                 cluster.start_nodes()
                 rates[binary].append(run_round(cluster, folder, keys))
     for binary, rounds in rates.items():
+        for backup, restore in rounds:
+            emit(verb="backup", mib_per_s=backup)
+            emit(verb="restore", mib_per_s=restore)
         ratios = [restore / backup for backup, restore in rounds]
         backup, restore = map(median, zip(*rounds, strict=True))
         spread = f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
         print(f"{binary}: backup {backup:.1f} MiB/s, restore {restore:.1f} MiB/s, ratio {spread}")
-    return int(median(ratios) < RATIO_MIN)
+    return exit_code(median(ratios) >= RATIO_MIN)
 
 
 if __name__ == "__main__":

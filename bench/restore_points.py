@@ -27,6 +27,7 @@ from typing import Any
 
 import harness
 from backup import import_keys, wait_until_idle
+from comparison.records import emit, exit_code
 
 CHANGES = 1000
 PAUSE_MS_MAX = 100
@@ -70,6 +71,8 @@ def start_cluster(stack: ExitStack, binary: str, port: int) -> harness.Cluster:
 def summarise(title: str, rows: list[Row]) -> Row:
     """Prints the median and the range of each column, and returns the medians."""
     print(title)
+    for row in rows:
+        emit(title=title, **row)
     columns = {name: [row[name] for row in rows] for name in rows[0]}
     for name, values in columns.items():
         print(f"  {name}: {median(values):.1f} ({min(values):.1f} to {max(values):.1f})")
@@ -161,7 +164,7 @@ def main() -> int:
     parser.add_argument("--port", type=int, default=17420, help="the first of twelve ports")
     options = parser.parse_args()
     with ExitStack() as stack:
-        return int(not measurements[options.measurement](stack, options))
+        return exit_code(measurements[options.measurement](stack, options))
 
 
 if __name__ == "__main__":

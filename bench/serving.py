@@ -18,6 +18,7 @@ import sys
 from pathlib import Path
 from typing import NamedTuple
 
+from comparison.records import emit
 from comparison.rounds import median_and_range, medians
 from harness import Cluster, cpu_seconds, fetch, retry
 
@@ -96,6 +97,9 @@ def run_wrk(port: int, file: str, process: int, seconds: int) -> Reading:
 
 def compare(what: str, file: str, ours: tuple[int, int], theirs: tuple[int, int], rounds: int, seconds: int) -> None:
     pairs = [(run_wrk(ours[0], file, ours[1], seconds), run_wrk(theirs[0], file, theirs[1], seconds)) for _ in range(rounds)]
+    for own, their in pairs:
+        emit(workload=what, server="flotilla", **own._asdict())
+        emit(workload=what, server="peer", **their._asdict())
     row = [what]
     for field, middle, other in zip(Reading._fields, *map(medians, zip(*pairs))):
         ratios = [getattr(own, field) / max(getattr(their, field), 1e-9) for own, their in pairs]
@@ -108,6 +112,7 @@ def main() -> None:
     parser.add_argument("binary", type=Path, help="flotilla, fully optimised")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=int, default=5)
+    parser.add_argument("--set", action="append", default=[], metavar="SETTING=VALUE", help="for flotilla's node")
     arguments = parser.parse_args()
     with Cluster(arguments.binary, {"http": HTTP, "peer": PEER, "web": WEB, "balancer": BALANCER}, size=1) as cluster:
         folder = cluster.folder
@@ -124,7 +129,7 @@ def main() -> None:
             config.write_text(NGINX_CONFIG.format(workers=workers, port=ports[0], folder=folder, listen=listen))
             servers[ports[0]] = cluster.start("nginx", "-c", config, stop_signal=signal.SIGTERM).pid
         proxy = cluster.start("haproxy", "-f", "haproxy.cfg").pid
-        cluster.start_nodes()
+        cluster.start_nodes(arguments.set)
         node = cluster.nodes[1].pid
         print(cluster.command("web", "publish", str(folder / "site")), end="")
         config = f'{{"routes":[{{"pool":"b"}}],"pools":{{"b":{{"backends":{{"127.0.0.1:{FIRST}":1,"127.0.0.1:{SECOND}":1}}}}}}}}'

@@ -18,6 +18,7 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
+from comparison.records import emit
 from comparison.rounds import median_and_range, medians
 from harness import cpu_seconds
 from comparison.redis_peer import REDIS, running
@@ -159,6 +160,8 @@ def main() -> None:
             for _ in range(arguments.rounds):
                 ours = asyncio.run(fan_out(cluster.port_of("redis"), subscribers, messages))
                 pairs.append((ours, asyncio.run(fan_out(REDIS, subscribers, messages))))
+                for server, reading in zip(("flotilla", "Redis"), pairs[-1]):
+                    emit(subscribers=subscribers, server=server, **reading._asdict())
             ratios = [ours.per_second / theirs.per_second for ours, theirs in pairs]
             ours, theirs = map(medians, zip(*pairs))
             print(

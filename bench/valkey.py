@@ -4,6 +4,7 @@
     micromamba create -y -p /tmp/valkey -c conda-forge valkey-server && PATH=/tmp/valkey/bin:$PATH
     bench/valkey.py target/dist/flotilla              # one node beside one Valkey
     bench/valkey.py target/dist/flotilla --nodes 3    # three nodes beside a primary with two replicas
+    bench/valkey.py target/dist/flotilla --secure     # both with TLS, also between servers, and a password
 
 Every Valkey runs with `appendfsync always`. With replicas, `WAITAOF 1 1` follows each write, or each pipeline of
 writes, so that two of three servers have synced it. valkey-benchmark sends the commands to flotilla's leader and to the
@@ -23,13 +24,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
+from comparison.records import emit
 from comparison.rounds import median_and_range, medians
-from harness import Cluster, cpu_seconds, fetch, installed, is_listening
+from harness import Cluster, cpu_seconds, installed, is_listening, security
 
 PORTS = {"http": 7501, "peer": 7511, "redis": 7521}
 VALKEY_PORT = 7531
 VALKEY_OPTIONS = ("--bind", "127.0.0.1", "--save", "", "--appendonly", "yes", "--appendfsync", "always")
-KEYS, VALUE_BYTES = 100_000, 256
+VALUE_BYTES = 256
 
 # As valkey-benchmark's own tests send them.
 COMMANDS = {
@@ -59,6 +61,7 @@ class System:
 
     port: int
     pids: list[int]
+    keys: int
     needs_waitaof: bool = False
 
     def measure(self, workload: Workload, requests: int) -> Reading:
@@ -67,10 +70,10 @@ class System:
         length, sequences = workload.pipeline, requests // workload.pipeline
         if self.needs_waitaof and workload.command != "get":
             sequence, length = [*sequence, ";", "WAITAOF", "1", "1", "0"], length + 1
-        flags = {"-p": self.port, "-c": workload.connections, "-n": sequences * length, "-r": KEYS, "-d": VALUE_BYTES}
-        words = [str(word) for pair in flags.items() for word in pair]
+        flags = {"-p": self.port, "-c": workload.connections, "-n": sequences * length, "-d": VALUE_BYTES}
+        words = [str(word) for pair in (*flags.items(), ("-r", self.keys)) for word in pair]
         before_s = self.cpu_seconds()
-        command = [installed("valkey-benchmark"), *words, "--csv", "--", *sequence]
+        command = [installed("valkey-benchmark"), *login_flags(), *words, "--csv", "--", *sequence]
         output = subprocess.run(command, capture_output=True, text=True, timeout=600, check=True).stdout
         [result] = csv.DictReader(line for line in output.splitlines() if line.startswith('"'))
         cpu_us = (self.cpu_seconds() - before_s) * 1e6 / (sequences * workload.pipeline)
@@ -80,35 +83,64 @@ class System:
         return sum(map(cpu_seconds, self.pids))
 
 
-def start_flotilla(cluster: Cluster, settings: list[str]) -> System:
-    cluster.start_nodes([f"worker_threads={max(1, (os.cpu_count() or 1) // (len(cluster.ids) + 1))}", *settings])
-    leader = int(json.loads(fetch("GET", cluster.url("/v1/cluster")))["groups"][0]["leader"])
+def login_flags() -> list[str]:
+    """For Valkey's clients. flotilla's token is also Valkey's password."""
+    authority, token = security.authority(), security.token()
+    return ["--tls", "--cacert", authority, "-a", token] if authority and token else []
+
+
+def valkey_listener(cluster: Cluster, port: int) -> list[str]:
+    if not login_flags():
+        return ["--port", str(port)]
+    folder = security.certificates(cluster.binary)
+    settings = {
+        "port": 0,
+        "tls-port": port,
+        "tls-ca-cert-file": folder / "authority.pem",
+        "tls-cert-file": folder / "node.pem",
+        "tls-key-file": folder / "node-key.pem",
+        "tls-auth-clients": "no",
+        "tls-replication": "yes",
+        "requirepass": security.token(),
+        "masterauth": security.token(),
+    }
+    return [word for name, value in settings.items() for word in (f"--{name}", str(value))]
+
+
+def start_flotilla(cluster: Cluster, options: argparse.Namespace) -> System:
+    settings = [f"worker_threads={max(1, (os.cpu_count() or 1) // (len(cluster.ids) + 1))}", *options.set]
+    if options.secure:
+        cluster.start_test_nodes(settings, always_secure=True)
+        cluster.log_in("redis")
+    else:
+        cluster.start_nodes(settings)
+    leader = int(json.loads(cluster.inspect("/v1/cluster"))["groups"][0]["leader"])
     cluster.wait_until("flotilla listens", lambda: is_listening(cluster.port_of("redis", leader)))
-    return System(cluster.port_of("redis", leader), [node.pid for node in cluster.nodes.values()])
+    return System(cluster.port_of("redis", leader), [node.pid for node in cluster.nodes.values()], options.keys)
 
 
-def start_valkey(cluster: Cluster) -> System:
+def start_valkey(cluster: Cluster, keys: int) -> System:
     pids = []
     for number in range(len(cluster.ids)):
         folder = cluster.folder / f"valkey{number}"
         folder.mkdir()
         role = ["--replicaof", "127.0.0.1", str(VALKEY_PORT)] if number else ["--repl-diskless-sync-delay", "0"]
-        flags = ["--port", str(VALKEY_PORT + number), "--dir", str(folder), *role, *VALKEY_OPTIONS]
+        flags = [*valkey_listener(cluster, VALKEY_PORT + number), "--dir", str(folder), *role, *VALKEY_OPTIONS]
         pids.append(cluster.start(installed("valkey-server"), *flags).pid)
 
     def is_ready() -> bool:
-        command = [installed("valkey-cli"), "-p", str(VALKEY_PORT), "info", "replication"]
+        command = [installed("valkey-cli"), *login_flags(), "-p", str(VALKEY_PORT), "info", "replication"]
         info = subprocess.run(command, capture_output=True, text=True, check=False).stdout
         return "role:master" in info and info.count("state=online") == len(pids) - 1
 
     cluster.wait_until("Valkey's replicas are online", is_ready)
-    return System(VALKEY_PORT, pids, needs_waitaof=len(pids) > 1)
+    return System(VALKEY_PORT, pids, keys, needs_waitaof=len(pids) > 1)
 
 
 @contextmanager
 def running_systems(options: argparse.Namespace) -> Iterator[list[System]]:
     with Cluster(options.binary, PORTS, size=options.nodes, parent=options.dir) as cluster:
-        yield [start_flotilla(cluster, options.set), start_valkey(cluster)]
+        yield [start_flotilla(cluster, options), start_valkey(cluster, options.keys)]
 
 
 def compare(options: argparse.Namespace, workload: Workload) -> None:
@@ -118,10 +150,13 @@ def compare(options: argparse.Namespace, workload: Workload) -> None:
     theirs: list[Reading] = []
     with running_systems(options) as systems:
         for system in systems:
-            system.measure(filling, 2 * KEYS)
+            system.measure(filling, 2 * options.keys)
         for number in range(options.rounds):
             for system, readings in list(zip(systems, [ours, theirs], strict=True))[:: -1 if number % 2 else 1]:
                 readings.append(system.measure(workload, requests))
+    for server, readings in (("flotilla", ours), ("Valkey", theirs)):
+        for reading in readings:
+            emit(server=server, nodes=options.nodes, **workload._asdict(), **reading._asdict())
     ratios = [one.per_second / other.per_second for one, other in zip(ours, theirs, strict=True)]
     flotilla, valkey = Reading(*medians(ours)), Reading(*medians(theirs))
     cells = [
@@ -152,6 +187,8 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, choices=[1, 3], default=1)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--requests", type=int, default=100_000, help="of one run; thrice as many in pipelines")
+    parser.add_argument("--keys", type=int, default=100_000)
+    parser.add_argument("--secure", action="store_true", help="TLS and a token or password for both systems")
     parser.add_argument("--set", action="append", default=[], metavar="SETTING=VALUE", help="for flotilla's nodes")
     parser.add_argument("--dir", type=Path, help="a folder on the disk to measure")
     options = parser.parse_args()

@@ -19,6 +19,7 @@ from functools import partial
 import harness
 from comparison.cluster import Options
 from comparison.load import Client
+from comparison.records import exit_code
 from comparison.rounds import Comparison, Readings, argument_parser, timed
 
 RATIO_MAX = 1.5
@@ -192,7 +193,8 @@ def main() -> None:
                 comparison.record(side, harness.wait_for("the follower stays one", turn))
     comparison.print_medians()
     alternating = (sides for name, sides in comparison.results.items() if "alternating" in name)
-    sys.exit(any(statistics.median(ours) > RATIO_MAX * statistics.median(theirs) for ours, theirs in alternating))
+    is_met = all(statistics.median(ours) <= RATIO_MAX * statistics.median(theirs) for ours, theirs in alternating)
+    sys.exit(exit_code(is_met))
 
 
 if __name__ == "__main__":

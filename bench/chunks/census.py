@@ -28,10 +28,9 @@ sys.path.append(str(Path(__file__).resolve().parents[1]))
 
 import harness
 from comparison.cluster import MIB, Cluster
+from comparison.records import emit
 from comparison.rounds import absolute_path, timed
 
-# How long the nodes are watched while idle, and after a restart.
-WATCH_S = 20
 WAIT_MAX_S = 1800
 
 
@@ -92,13 +91,13 @@ def write_chunks(cluster: Cluster) -> None:
 def watch(cluster: Cluster) -> tuple[float, bool]:
     """The processor time of all nodes in the next seconds, and whether a census ends in them."""
     cpu_s, census = cluster.cpu_seconds(), last_census(cluster)
-    time.sleep(WATCH_S)
+    time.sleep(cluster.options.seconds)
     return cluster.cpu_seconds() - cpu_s, last_census(cluster) != census
 
 
 def describe_watch(cluster: Cluster) -> str:
     cpu_s, has_counted = watch(cluster)
-    return f"{cpu_s:.1f} s of CPU in {WATCH_S} s, {'a' if has_counted else 'no'} census"
+    return f"{cpu_s:.1f} s of CPU in {cluster.options.seconds} s, {'a' if has_counted else 'no'} census"
 
 
 def measure(cluster: Cluster) -> None:
@@ -118,6 +117,8 @@ def measure(cluster: Cluster) -> None:
     seconds_until("all chunks are counted", lambda: last_census(cluster)["by_copies"] == [0, 0, 0, count])
     peak = max(cluster.memory_bytes("VmHWM"))
     print(f"census: {last_census(cluster)['took_ms'] / 1000:.1f} s; peak memory {loaded // MIB} MiB before, {peak // MIB} MiB after")
+    emit(first_check_s=ready_s, census_s=last_census(cluster)["took_ms"] / 1000, cpu_s=cluster.cpu_seconds() - cpu_s)
+    emit(peak_before_mib=loaded // MIB, peak_after_mib=peak // MIB)
     print(f"both together: {cluster.cpu_seconds() - cpu_s:.0f} s of CPU on all nodes", flush=True)
     wait_for_rest(cluster)
     print(f"idle: {describe_watch(cluster)}", flush=True)
@@ -125,12 +126,14 @@ def measure(cluster: Cluster) -> None:
         cluster.nodes[3].stop(how)
         cluster.nodes[3].restart()
         ready_s = seconds_until("it is ready", lambda: request(cluster, 3, "/readyz")[0] == 200)
+        emit(signal=how.name, ready_s=ready_s)
         print(f"restart after {how.name}: ready in {ready_s:.1f} s; then {describe_watch(cluster)}", flush=True)
     cluster.nodes[3].stop(signal.SIGTERM)
     shutil.rmtree(cluster.data_folder(3) / "chunks")
     cluster.nodes[3].restart()
     seconds_until("it counts", lambda: "chunks are" in request(cluster, 3, "/readyz")[1])
     counted_s = seconds_until("it has counted", lambda: "being copied" in request(cluster, 3, "/readyz")[1])
+    emit(counted_s=counted_s)
     print(f"empty disk: counted in {counted_s:.1f} s: {json.loads(request(cluster, 3, '/readyz')[1])['detail']}")
 
 
@@ -138,6 +141,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", type=absolute_path)
     parser.add_argument("--chunks", type=int, default=100_000)
+    parser.add_argument("--seconds", type=int, default=20, help="for which the nodes are watched while idle, and after a restart")
     parser.add_argument("--port", type=int, default=24_100, help="the first of nine ports")
     parser.add_argument("--data", help="where the data directories go")
     parser.add_argument("--set", action="append", default=[], metavar="FIELD=VALUE", help="a setting of all nodes")

@@ -1,1 +1,1 @@
-"""What the comparisons under bench/ share: the servers of one system, an HTTP client, and alternating rounds."""
+"""What the comparisons under bench/ share: the servers of one system, an HTTP client, alternating rounds, and records."""

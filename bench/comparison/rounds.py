@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 
 from .cluster import Cluster, Options
+from .records import emit
 
 Readings = dict[str, float]
 
@@ -33,6 +34,7 @@ class Comparison:
                 return
 
     def record(self, side: int, readings: Readings) -> None:
+        emit(server=self.systems[side], **readings)
         for name, value in readings.items():
             self.results[name][side].append(value)
             print(f"{self.systems[side]}: {name}: {value:,.2f}", file=sys.stderr)

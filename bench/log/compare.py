@@ -31,6 +31,7 @@ sys.path.append(str(Path(__file__).resolve().parents[1]))
 
 from comparison.cluster import HTTP, MIB, NODES, Cluster, Options, disk_bytes
 from comparison.load import Connection, in_parallel
+from comparison.records import emit
 from comparison.rounds import Comparison, Readings, absolute_path, argument_parser, measure_rate, medians, timed
 from flotilla_log import S3, FlotillaLog, record_batch
 from harness import retry
@@ -213,6 +214,8 @@ def measure_memory(options: Options) -> None:
                 records = in_parallel(options.partitions, lambda partition: produce(log, "memory", partition, LARGE_BATCH, math.inf, batches))
                 produced_mib += sum(records) * RECORD_BYTES / MIB
                 disk_mib_max = max(disk_mib_max, wait_for_disk(cluster))
+            for size in cluster.memory_bytes("VmRSS"):
+                emit(tenth=tenth, resident_mib=size / MIB)
             sizes = (", ".join(f"{size / MIB:,.0f}" for size in cluster.memory_bytes(field)) for field in ("VmRSS", "VmHWM"))
             print(f"{produced_mib:,.0f}", f"{time.monotonic() - start:.0f}", f"{disk_mib_max:,.0f}", *sizes, sep=" | ", flush=True)
 
