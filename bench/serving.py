@@ -40,6 +40,10 @@ http {{
     keepalive_requests 1000000000;
     open_file_cache max=1000 inactive=60s;
     client_body_temp_path {folder}/temporary;
+    proxy_temp_path {folder}/temporary;
+    fastcgi_temp_path {folder}/temporary;
+    uwsgi_temp_path {folder}/temporary;
+    scgi_temp_path {folder}/temporary;
     server {{ {listen} root {folder}/site; }}
 }}
 """
