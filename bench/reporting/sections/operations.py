@@ -133,7 +133,7 @@ SECTIONS = [
     Section(
         "chunks",
         14,
-        [Run(f"{CENSUS} --chunks <100000|10000>", "100,000"), Run(f"{CENSUS} --chunks <1000000|20000>", "1,000,000")],
+        [Run(f"{CENSUS} --chunks <100000|10000>", "100,000"), Run(f"{CENSUS} --chunks <1000000|10000>", "1,000,000")],
         render_chunks,
     ),
     Section("restore", 2, [Run("bench/restore.py BINARY --rounds <3|1> <|--mib 1>")], render_restore),
