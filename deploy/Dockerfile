@@ -2,11 +2,16 @@
 #
 #   docker build -f deploy/Dockerfile -t flotilla .
 #
-# That is the fully optimised build. --build-arg PROFILE=release or PROFILE=quick builds faster and runs slower;
+# That builds the profile dist. --build-arg PROFILE=release or PROFILE=quick builds faster and runs slower;
 # docs/reference/performance.md has the times. To use a crate mirror, pass cargo's configuration as a secret, which stays out of
 # the image: --secret id=cargo,src=$HOME/.cargo/config.toml
+#
+# With --build-context binary=DIR, the image takes DIR/flotilla and compiles nothing. A release passes the binary of deploy/pgo.
 
-FROM rust:1.95.0-slim-trixie AS build
+FROM rust:1.95.0-slim-trixie AS toolchain
+RUN mkdir -p /out/data
+
+FROM toolchain AS build
 ARG PROFILE=dist
 # What `flotilla --version` shows: --build-arg BUILD_COMMIT=$(git rev-parse --short=8 HEAD)
 ARG BUILD_COMMIT
@@ -20,15 +25,17 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=secret,id=cargo,target=/usr/local/cargo/config.toml \
     find . -path ./target -prune -o -name '*.rs' -exec touch {} + \
     && cargo install --locked --path flotilla --profile "$PROFILE" --root /out \
-    && strip --strip-debug /out/bin/flotilla \
-    && mkdir /out/data
+    && strip --strip-debug /out/bin/flotilla
+
+FROM scratch AS binary
+COPY --from=build /out/bin/flotilla /flotilla
 
 FROM debian:13.8-slim
-COPY --from=build /out/bin/flotilla /usr/local/bin/flotilla
+COPY --from=binary /flotilla /usr/local/bin/flotilla
 # The base image trusts no authority. ACME and backups to S3 need the public ones.
-COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
+COPY --from=toolchain /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 # Numeric, so that Kubernetes can verify that the user is not root. A new volume inherits the directory's owner.
-COPY --from=build --chown=10001:10001 /out/data /var/lib/flotilla
+COPY --from=toolchain --chown=10001:10001 /out/data /var/lib/flotilla
 USER 10001:10001
 WORKDIR /var/lib/flotilla
 # The data directory is one level below the volume, so that the node owns it and can set its permissions.

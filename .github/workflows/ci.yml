@@ -58,15 +58,27 @@ jobs:
       contents: write
     steps:
       - uses: actions/checkout@v4
-      - name: Build the binary and the package
+      - name: Build the binary with profile-guided optimisation
         run: |
-          deploy/debian/build.sh assets
-          test "v$(target/dist/flotilla --version | cut -d' ' -f2)" = "$GITHUB_REF_NAME"
-          tar --create --gzip --file "assets/flotilla-$(uname -m)-linux.tar.gz" LICENSE-* --directory target/dist flotilla
+          rustup toolchain install
+          rustup component add llvm-tools
+          deploy/pgo/build.py
+          test "v$(target/pgo/flotilla --version | cut -d' ' -f2)" = "$GITHUB_REF_NAME"
+      # The tests ran a debug build, and the training an instrumented one.
+      - name: Run each workload against the binary
+        run: deploy/pgo/train.py target/pgo/flotilla --scale 0.01
+      - name: Build the package and the archive
+        run: |
+          FLOTILLA=target/pgo/flotilla deploy/debian/build.sh assets
+          tar --create --gzip --file "assets/flotilla-$(uname -m)-linux.tar.gz" LICENSE-* --directory target/pgo flotilla
       - name: Build the image
         run: |
-          docker build --file deploy/Dockerfile --build-arg "BUILD_COMMIT=${GITHUB_SHA::8}" --tag "flotilla:${GITHUB_REF_NAME#v}" .
-          docker save --output assets/flotilla-image.tar "flotilla:${GITHUB_REF_NAME#v}"
+          image=flotilla:${GITHUB_REF_NAME#v}
+          dpkg-deb --extract assets/*.deb target/package
+          docker build --file deploy/Dockerfile --build-context binary=target/package/usr/bin --tag "$image" .
+          docker run --rm --entrypoint cat "$image" /usr/local/bin/flotilla | cmp - target/package/usr/bin/flotilla
+          docker run --rm "$image" --version
+          docker save --output assets/flotilla-image.tar "$image"
       - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag assets/*
         env:
           GH_TOKEN: ${{ github.token }}

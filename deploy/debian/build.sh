@@ -3,8 +3,8 @@
 #
 #   deploy/debian/build.sh [DIR]        into DIR, or target/debian
 #
-# FLOTILLA is the binary; by default the script builds the fully optimised one, which takes minutes. MAINTAINER is the maintainer of
-# the package. Needs dpkg-deb, and neither root nor debhelper.
+# FLOTILLA is the binary, such as that of deploy/pgo/build.py; by default the script builds the profile dist. MAINTAINER is the
+# maintainer of the package. Needs dpkg-deb, and neither root nor debhelper.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/../.." && pwd)
 here=$root/deploy/debian
