@@ -8,12 +8,13 @@
 //! later reply from the state machine under the same stamp settles the write. An unsettled write is never sent under another
 //! stamp.
 
+pub(crate) mod shared_writes;
 mod transaction_batcher;
 
 use crate::directory::{NodePreference, NodeRouter, TriedNodes};
 use crate::fault::{AttemptFailure, AttemptFailureCause};
 use crate::isolation::{InflightLimit, OperationScope};
-use crate::lane::{AttemptReply, CallAttempt, NodeSendQueue, SharedClientContext};
+use crate::lane::{AttemptReply, CallAttempt, NodeSendQueue, SendCondition, SharedClientContext};
 use crate::operation::{AnyOperationReply, Operation};
 use crate::principal::AuditPrincipal;
 use crate::read_your_writes::{LatestWriteTracker, ReadAfterWriteWatermark};
@@ -186,6 +187,8 @@ struct RetryingCall<'c> {
     /// The attempt that is queued or in flight.
     current: Option<Arc<CallAttempt>>,
     last: Option<AttemptFailure>,
+    /// The call ends once this no longer holds.
+    send_condition: Option<Arc<SendCondition>>,
 }
 
 impl<'c> RetryingCall<'c> {
@@ -207,6 +210,7 @@ impl<'c> RetryingCall<'c> {
             unsettled: false,
             current: None,
             last: None,
+            send_condition: None,
         }
     }
 
@@ -246,6 +250,9 @@ impl<'c> RetryingCall<'c> {
         loop {
             if ticket.is_some_and(OpenWriteGuard::is_session_lost) {
                 return if self.unsettled { Err(self.unanswered_error()) } else { Ok(None) };
+            }
+            if self.send_condition.as_ref().is_some_and(|condition| !condition.holds(Instant::now())) {
+                return Err(self.unanswered_error());
             }
             let Some((aim, lane, result)) = self.attempt_within_limits(ticket).await else { continue };
             let fault = match result {
@@ -385,10 +392,10 @@ impl<'c> RetryingCall<'c> {
             consistency: (!self.is_write()).then_some(consistency),
             seen,
             trace: self.options.trace(),
-            principal: ticket
-                .and_then(|_| AuditPrincipal::current())
+            principal: (self.operation.as_wire().needs_stamp().then(AuditPrincipal::current).flatten())
                 .filter(|of| of.is_audited_in(space.name())),
             deadline: self.deadline,
+            send_condition: self.send_condition.clone(),
             state: AtomicU8::default(),
         });
         self.current = Some(attempt.clone());

@@ -37,7 +37,7 @@ use proto::{Code, Consistency, FailureOutcome, Limits, SessionStamp, WriteToken}
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::pending;
 use std::num::NonZeroU128;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use timeouts::transfer_time;
@@ -98,8 +98,23 @@ pub(crate) struct CallAttempt {
     /// For writes to an audited space. A batch has one for all its attempts.
     pub(crate) principal: Option<AuditPrincipal>,
     pub(crate) deadline: Instant,
+    /// For the writes of callers that cannot cancel their call by dropping it.
+    pub(crate) send_condition: Option<Arc<SendCondition>>,
     /// Starts as `WAITING`, which is the default.
     pub(crate) state: AtomicU8,
+}
+
+/// An attempt is sent only before a time, and while none of some flags is set.
+#[derive(Debug)]
+pub(crate) struct SendCondition {
+    pub(crate) until: Instant,
+    pub(crate) cancel_flags: Vec<Arc<AtomicBool>>,
+}
+
+impl SendCondition {
+    pub(crate) fn holds(&self, now: Instant) -> bool {
+        now < self.until && !self.cancel_flags.iter().any(|flag| flag.load(Ordering::Acquire))
+    }
 }
 
 const WAITING: u8 = 0;
@@ -107,9 +122,11 @@ const TAKEN: u8 = 1;
 const WITHDRAWN: u8 = 2;
 
 impl CallAttempt {
-    /// Claims the attempt for a batch; false if its caller has withdrawn it.
-    fn claim_for_batch(&self) -> bool {
-        self.state.compare_exchange(WAITING, TAKEN, Ordering::AcqRel, Ordering::Acquire).is_ok()
+    /// Claims the attempt for a batch; false if it must no longer be sent.
+    fn claim_for_batch(&self, now: Instant) -> bool {
+        now < self.deadline
+            && self.send_condition.as_ref().is_none_or(|condition| condition.holds(now))
+            && self.state.compare_exchange(WAITING, TAKEN, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 
     /// Cancels the attempt; false if a batch has already taken it, so that it may have been sent.
@@ -288,7 +305,7 @@ impl NodeSendQueue {
             return batch.items;
         }
         while let Some(waiting) = state.waiting.pop_front_if(|waiting| batch.has_room_for(&waiting.attempt)) {
-            if now < waiting.attempt.deadline && waiting.attempt.claim_for_batch() {
+            if waiting.attempt.claim_for_batch(now) {
                 batch.add_attempt(waiting);
             }
         }
@@ -596,6 +613,10 @@ fn take_reply(
     answers: &mut std::vec::IntoIter<OperationResult<'_>>,
     message: &Bytes,
 ) -> Result<AnyOperationReply, AttemptFailure> {
+    if let AnyBatchOperation::Writes(writes) = &operation.0 {
+        let results = writes.iter().map(|(_, write)| take_reply(write, answers, message));
+        return Ok(AnyOperationReply::Each(results.collect()));
+    }
     let count = operation.item_count();
     let is_gets = matches!(operation.0, AnyBatchOperation::Gets(_));
     let values = is_gets.then(|| AnyOperationReply::from_get_results(&answers.as_slice()[..count], message));
@@ -619,7 +640,7 @@ fn batch_trace(batch: &[QueuedAttempt]) -> Option<TraceContext> {
 fn encode_batch(batch: &[QueuedAttempt], request_id: u128, timeout: Duration) -> Bytes {
     let mut items = Vec::with_capacity(item_count(batch));
     for CallAttempt { operation, stamp, .. } in batch.iter().map(|waiting| &*waiting.attempt) {
-        items.extend(operation.wire_items().map(|operation| Item { stamp: *stamp, operation }));
+        operation.push_items(*stamp, &mut items);
     }
     let request = BatchRequest {
         deadline_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).max(1),

@@ -101,6 +101,7 @@ mod client;
 mod clock;
 mod compat;
 mod config;
+mod counter;
 mod credentials;
 mod directory;
 mod draft;
@@ -152,6 +153,7 @@ pub use builder::Builder;
 pub use bytes::Bytes;
 pub use client::Client;
 pub use config::{ATTEMPT_TIMEOUT_MAX, Config, DEADLINE_MAX};
+pub use counter::Counted;
 pub use credentials::Credentials;
 pub use draft::Draft;
 pub use draft::scan::{DraftScanBuilder, KeyValue};
@@ -191,5 +193,7 @@ pub use transport::{
 };
 pub use watch::{Change, ChangeKind, Watch, WatchChanges, WatchTarget};
 
+#[doc(hidden)]
+pub use call::shared_writes::{SharedWrite, SharedWriteReply, UnsettledWrite};
 #[doc(hidden)]
 pub use compat::*;

@@ -1,9 +1,15 @@
 //! The operations of [`Client::batch`](crate::Client::batch) and the replies of all calls, as owned values.
 
+use crate::counter::Counted;
+use crate::fault::AttemptFailure;
 use bytes::Bytes;
-use operations::{EncodedTreeCommand, EncodedTreeQuery, KeyLifetime, KeyRead, KeyWrite, OperationResult};
+use operations::structure::EncodedStructureUpdate;
+use operations::{
+    DeclineReason, EncodedTreeCommand, EncodedTreeQuery, Item, KeyLifetime, KeyRead, KeyWrite,
+    OperationResult,
+};
 use proto::request::item::Record;
-use proto::{Code, LeaseCommand, LeaseId, Revision, Version, WritePrecondition};
+use proto::{Code, LeaseCommand, LeaseId, Revision, SessionStamp, Version, WritePrecondition};
 use std::sync::Arc;
 use std::time::Duration;
 use trees::layout::TreeRoot;
@@ -37,6 +43,15 @@ pub(crate) enum AnyBatchOperation {
         key: Bytes,
         expect: WritePrecondition,
     },
+    Add {
+        key: Bytes,
+        amount: i64,
+        expect: WritePrecondition,
+    },
+    UpdateStructure {
+        key: Bytes,
+        bytes: Bytes,
+    },
     Scan {
         prefix: Bytes,
         after: Option<Bytes>,
@@ -66,6 +81,8 @@ pub(crate) enum AnyBatchOperation {
     },
     /// One item for each key, all in one call; never empty. The first key selects the node.
     Gets(Arc<[Bytes]>),
+    /// The same for writes, each with its own stamp.
+    Writes(Arc<[(SessionStamp, Operation)]>),
 }
 
 impl Operation {
@@ -104,6 +121,12 @@ impl Operation {
             AnyBatchOperation::Delete { key, expect } => {
                 Wire::WriteKey { key, write: KeyWrite::Delete, expect: *expect }
             }
+            AnyBatchOperation::Add { key, amount, expect } => {
+                Wire::WriteKey { key, write: KeyWrite::Add(*amount), expect: *expect }
+            }
+            AnyBatchOperation::UpdateStructure { key, bytes } => {
+                Wire::UpdateStructure(EncodedStructureUpdate { key, bytes })
+            }
             AnyBatchOperation::Scan { prefix, after, start, limit, bytes_max } => {
                 Wire::Scan { prefix, after: after.as_deref(), start, limit: *limit, bytes_max: *bytes_max }
             }
@@ -120,39 +143,52 @@ impl Operation {
                 Wire::Lease { key, word: LeaseCommand::KeepAlive(*lease) }
             }
             AnyBatchOperation::Gets(keys) => Wire::get(&keys[0]),
+            AnyBatchOperation::Writes(writes) => writes[0].1.as_wire(),
         }
     }
 
-    /// All its items in a batch.
-    pub(crate) fn wire_items(&self) -> impl Iterator<Item = operations::Operation<'_>> {
-        let further = self.further_keys().iter().map(|key| operations::Operation::get(key));
-        std::iter::once(self.as_wire()).chain(further)
+    /// Adds all its items to those of a batch. `stamp` is that of a single write.
+    pub(crate) fn push_items<'a>(&'a self, stamp: Option<SessionStamp>, items: &mut Vec<Item<'a>>) {
+        match &self.0 {
+            AnyBatchOperation::Gets(keys) => items.extend(
+                keys.iter().map(|key| Item { stamp: None, operation: operations::Operation::get(key) }),
+            ),
+            AnyBatchOperation::Writes(writes) => items.extend(
+                writes.iter().map(|(stamp, write)| Item { stamp: Some(*stamp), operation: write.as_wire() }),
+            ),
+            _ => items.push(Item { stamp, operation: self.as_wire() }),
+        }
     }
 
     pub(crate) fn item_count(&self) -> usize {
-        1 + self.further_keys().len()
-    }
-
-    fn further_keys(&self) -> &[Bytes] {
-        if let AnyBatchOperation::Gets(keys) = &self.0 { &keys[1..] } else { &[] }
+        match &self.0 {
+            AnyBatchOperation::Gets(keys) => keys.len(),
+            AnyBatchOperation::Writes(writes) => writes.len(),
+            _ => 1,
+        }
     }
 
     /// The operation's share of a batch's byte limit. A scan includes its requested page size, so a few large pages fill a
     /// batch.
     pub(crate) fn bytes_in_batch(&self) -> usize {
-        let page = match self.0 {
+        let page = match &self.0 {
+            AnyBatchOperation::Gets(keys) => return keys.iter().map(|key| OVERHEAD_BYTES + key.len()).sum(),
+            AnyBatchOperation::Writes(writes) => {
+                return writes.iter().map(|(_, write)| write.bytes_in_batch()).sum();
+            }
             AnyBatchOperation::Scan { bytes_max, .. }
             | AnyBatchOperation::Last { bytes_max, .. }
-            | AnyBatchOperation::TreeQuery { bytes_max, .. } => bytes_max as usize,
+            | AnyBatchOperation::TreeQuery { bytes_max, .. } => *bytes_max as usize,
             AnyBatchOperation::ReadKey { .. }
             | AnyBatchOperation::Put { .. }
             | AnyBatchOperation::Append { .. }
             | AnyBatchOperation::Delete { .. }
+            | AnyBatchOperation::Add { .. }
+            | AnyBatchOperation::UpdateStructure { .. }
             | AnyBatchOperation::TreeCommand { .. }
-            | AnyBatchOperation::RenewLease { .. }
-            | AnyBatchOperation::Gets(_) => 0,
+            | AnyBatchOperation::RenewLease { .. } => 0,
         };
-        page + self.wire_items().map(|item| OVERHEAD_BYTES + item.payload_bytes()).sum::<usize>()
+        page + OVERHEAD_BYTES + self.as_wire().payload_bytes()
     }
 }
 
@@ -222,6 +258,10 @@ pub(crate) enum AnyOperationReply {
     Lifetime(KeyLifetime),
     /// For each key of [`AnyBatchOperation::Gets`], the result of its read; `None` if that failed.
     Values(Vec<Option<Option<Value>>>),
+    /// For each write of [`AnyBatchOperation::Writes`], its result.
+    Each(Vec<Result<Self, AttemptFailure>>),
+    Counted(Counted),
+    Declined(DeclineReason),
     TreeOutcome(Result<TreeOutcome, TreeRefusal>),
     TreePage(Box<TreePage>),
 }
@@ -232,7 +272,10 @@ impl AnyOperationReply {
         match self {
             Self::Item(Reply::Written(written)) => Some(written.revision),
             Self::Item(Reply::Deleted(deleted)) => Some(deleted.revision),
+            Self::Counted(counted) => Some(counted.revision),
             Self::Item(Reply::Value(_))
+            | Self::Each(_)
+            | Self::Declined(_)
             | Self::Page { .. }
             | Self::LeaseRenewed(_)
             | Self::Lifetime(_)
@@ -279,6 +322,13 @@ impl AnyOperationReply {
                 let WireReply::Deleted { revision } = reply else { return None };
                 Self::Item(Reply::Deleted(Deleted { revision }))
             }
+            Wire::WriteKey { write: KeyWrite::Add(_), .. } | Wire::UpdateStructure(_) => match reply {
+                WireReply::Counted { value, version, revision } => {
+                    Self::Counted(Counted { value, version, revision })
+                }
+                WireReply::Declined(reason) => Self::Declined(reason),
+                _ => return None,
+            },
             Wire::Scan { .. } | Wire::Last { .. } => {
                 let WireReply::Page { records, more } = reply else { return None };
                 Self::Page { records: records.into_iter().map(owned_record).collect(), more }

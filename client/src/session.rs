@@ -63,6 +63,15 @@ impl ShardSessionTable {
         }
     }
 
+    /// As [`open_write`](Self::open_write), but `None` instead of waiting.
+    pub(crate) fn try_open_write(&self, shard: ShardId, random: &ClientRng) -> Option<OpenWriteGuard> {
+        let session = self.current_session(shard, random);
+        let place = session.window.try_acquire().ok()?;
+        let (stamp, opened_at) = session.next_stamp()?;
+        place.forget();
+        Some(OpenWriteGuard { session, stamp, opened_at })
+    }
+
     /// The shard's session that takes new writes.
     fn current_session(&self, shard: ShardId, random: &ClientRng) -> Arc<ShardWriteSession> {
         let mut slot = lock_ignoring_poison(&self.0[shard.0 as usize]);

@@ -35,7 +35,9 @@ pub(crate) fn author_if_audited(
             Operation::Transact { step, .. } => {
                 step.decode().iter().flat_map(|it| changed_spaces(&it.step)).for_each(&mut add)
             }
-            Operation::WriteKey { .. } | Operation::TreeCommand(_) => add(space),
+            Operation::WriteKey { .. } | Operation::TreeCommand(_) | Operation::UpdateStructure(_) => {
+                add(space)
+            }
             Operation::ReadKey { .. }
             | Operation::Scan { .. }
             | Operation::Last { .. }
@@ -59,7 +61,10 @@ pub(crate) fn author_if_audited(
 /// Whether an operation changes keys that its caller named. Deletions by lease or TTL expiry have no author.
 pub(crate) fn needs_author(operation: &Operation<'_>) -> bool {
     match operation {
-        Operation::WriteKey { .. } | Operation::TreeCommand(_) | Operation::Transact { .. } => true,
+        Operation::WriteKey { .. }
+        | Operation::TreeCommand(_)
+        | Operation::UpdateStructure(_)
+        | Operation::Transact { .. } => true,
         Operation::ReadKey { .. }
         | Operation::Scan { .. }
         | Operation::Last { .. }

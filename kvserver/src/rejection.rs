@@ -3,6 +3,7 @@
 //! Must never say "no effect" of a write that may have reached a log.
 
 use kvserver_machine::bounds::KEY_BYTES_MAX;
+use operations::structure::{EncodedStructureUpdate, PINNED_BYTES_MAX};
 use operations::{Item, Operation};
 use proto::{Code, Error, GroupId, Limits, NodeId};
 use raftstore::{CallError, CallRejection, ProposeError, ReadError};
@@ -16,6 +17,10 @@ pub(crate) fn check_size_limits(limits: &Limits, operation: &Operation<'_>) -> R
             let Some(growth) = write.growth() else { return check_key(key, KEY_BYTES_MAX) };
             check_key(key, limits.key_bytes_max)?;
             check_length(Code::ValueTooLarge, "value", growth.applied_to(0), limits.value_bytes_max)
+        }
+        Operation::UpdateStructure(update) => {
+            check_key(update.key, limits.key_bytes_max)?;
+            check_structure_sizes(limits, update)
         }
         Operation::Scan { prefix, after, start, limit, .. } => {
             check_listing(&[prefix, start, after.unwrap_or_default()], limit)
@@ -31,6 +36,14 @@ pub(crate) fn check_size_limits(limits: &Limits, operation: &Operation<'_>) -> R
         | Operation::Lease { .. }
         | Operation::Expire { .. } => check_key(operation.key().unwrap_or_default(), KEY_BYTES_MAX),
     }
+}
+
+fn check_structure_sizes(limits: &Limits, update: EncodedStructureUpdate<'_>) -> Result<(), Error> {
+    check_length(Code::ValueTooLarge, "value", PINNED_BYTES_MAX, limits.value_bytes_max)?;
+    update.decode()?.item_sizes().try_for_each(|(suffix, value)| {
+        check_length(Code::KeyTooLarge, "key", update.key.len() + suffix, limits.key_bytes_max)?;
+        check_length(Code::ValueTooLarge, "value", value, limits.value_bytes_max)
+    })
 }
 
 fn check_listing(bounds: &[&[u8]], limit: u32) -> Result<(), Error> {

@@ -3,7 +3,7 @@
 use super::error::TreeError;
 use crate::operation::{AnyBatchOperation, AnyOperationReply, Operation, panic_on_unexpected_reply};
 use crate::scan_meter::{metered, resize_metered};
-use crate::{Client, Error, Range};
+use crate::{Client, Error, Range, SharedWrite, SharedWriteReply};
 use bytes::Bytes;
 use common::sort::SortIndirect;
 use proto::{Code, Consistency};
@@ -176,6 +176,19 @@ impl Tree {
             Some(bytes) => self.send_command(bytes, command.adds_data()).await,
             None => Box::pin(self.execute_staged(command)).await,
         }
+    }
+
+    /// A command for [`try_execute_together`](Self::try_execute_together); `None` if it is too large for one log entry.
+    #[doc(hidden)]
+    pub fn prepare_shared(&self, command: &TreeCommand<'_>) -> Option<SharedWrite> {
+        let bytes = command.encode().ok()?;
+        Some(SharedWrite::TreeCommand(self.root.clone(), bytes.into(), command.adds_data()))
+    }
+
+    /// Sends independent commands as one call with one attempt, and returns their replies in input order.
+    #[doc(hidden)]
+    pub async fn try_execute_together(&self, commands: Vec<SharedWrite>) -> Vec<SharedWriteReply> {
+        self.client.try_write_together(commands, Vec::new()).await
     }
 
     /// The largest command that is sent whole. Over the network, it must also fit a request.

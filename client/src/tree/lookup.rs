@@ -9,6 +9,9 @@ use trees::{HistoryPosition, KeyLookup, QueryKind, TreeQuery, TreeRefusal};
 const EXPECTED_VALUE_BYTES: usize = 4 << 10;
 const EXPECTED_KEY_BYTES: usize = 256;
 
+/// What a page allows for each key if there is no second one.
+const SHARED_VALUE_BYTES: usize = 64 << 10;
+
 /// The size of a query, unless it has one key.
 const QUERY_BYTES_MAX: usize = 8 << 10;
 
@@ -23,7 +26,18 @@ impl Tree {
         self.look_up_within(lookups, required, usize::MAX).await
     }
 
-    /// The same. Once the values exceed `value_bytes_max`, the remaining entries have only their lengths.
+    /// The current entries of as many of the first `keys` as one page holds, at least one. A long value lacks its tails.
+    #[doc(hidden)]
+    pub async fn look_up_page(&self, keys: &[&[u8]]) -> Result<RangeResult, TreeError> {
+        let lookups = Vec::from_iter(keys.iter().map(|key| KeyLookup { key, at: None, has_value: true }));
+        let bytes_max = (lookups.len() * SHARED_VALUE_BYTES).min(PAGE_BYTES as usize) as u32;
+        let query = TreeQuery { kind: QueryKind::Keys(lookups), has_values: false, cursor: None };
+        let page = self.query_without_tails(&query, bytes_max).await?;
+        let entries = Vec::from_iter(page.rows.into_iter().map(|row| row.entry));
+        Ok(RangeResult { state: page.state, count: entries.len() as u64, entries })
+    }
+
+    /// The same as [`look_up`](Self::look_up). Once the values exceed `value_bytes_max`, the remaining entries have only their lengths.
     #[doc(hidden)]
     pub async fn look_up_within(
         &self,

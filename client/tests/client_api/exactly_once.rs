@@ -11,16 +11,16 @@ use std::future::Future;
 use std::time::Duration;
 use test_support::rounds;
 
-const LATE_MAX: Duration = Duration::from_secs(8);
+pub(crate) const LATE_MAX: Duration = Duration::from_secs(8);
 
 /// Runs `test` in simulated time, on a runtime that no task of an earlier run shares.
-fn run<F: Future<Output = ()>>(test: F) {
+pub(crate) fn run<F: Future<Output = ()>>(test: F) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     runtime.expect("a runtime of one thread").block_on(test);
 }
 
 /// A network with every kind of fault, at rates drawn from the seed. Seeds that are an odd stride apart reach every rate.
-fn stormy(seed: u64) -> Network {
+pub(crate) fn stormy(seed: u64) -> Network {
     let level = |shift: u32| ((seed >> shift) % 4) as f64 / 3.0;
     let faults = Faults {
         refuse_connection: 0.1 * level(0),

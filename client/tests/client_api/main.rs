@@ -10,6 +10,7 @@ mod isolation;
 mod looks;
 mod routing;
 mod scans;
+mod shared_writes;
 mod sync_futures;
 mod traces;
 

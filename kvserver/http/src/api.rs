@@ -12,6 +12,7 @@ mod batch;
 mod cluster;
 mod controller;
 mod controller_rebuild;
+mod counters;
 mod cursor;
 mod dispatch;
 mod error_responses;
@@ -60,6 +61,7 @@ pub(crate) fn routes() -> Vec<Route> {
         with_space_routes(listing::routes()),
         with_space_routes(transactions::routes()),
         with_space_routes(sequences::routes()),
+        with_space_routes(counters::routes()),
         with_space_routes(watch::routes()),
         with_space_routes(last_change::routes()),
         with_space_routes(prefix_deletion::routes()),

@@ -211,7 +211,9 @@ impl KvMachine {
         if space != SpaceId::DEFAULT {
             self.check_space_writable(space)?;
         }
-        if shard.derived.locks.locked_key_count() > 0 || !matches!(action, WriteAction::Key(..)) {
+        if shard.derived.locks.locked_key_count() > 0
+            || !matches!(action, WriteAction::Key(..) | WriteAction::Structure(..))
+        {
             self.check_lock_conflicts_in(shard, write)?;
         }
         let stamp = write.stamp.filter(|_| !is_on(Mutation::SkipSessionTable));

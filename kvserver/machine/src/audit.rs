@@ -30,11 +30,10 @@ pub(super) fn update_audit_record(
         }
         return;
     };
-    let version = if let WriteOutcome::Written { version, .. } = outcome { Some(version) } else { None };
     let change = LastWriterRecord {
         token: author.token.clone(),
         at_ms: author.at_ms,
-        version,
+        version: outcome.written_version(),
         revision: shard.events.shard_revision(),
     };
     set_system_record(id, shard, &last_change_key(space, key), Some(&proto::encode(&change)), copies);

@@ -47,7 +47,9 @@ impl TransactionLockKey {
     /// The keys that a write needs exclusively.
     pub fn exclusive_keys(write: &DecodedWrite<'_>) -> Vec<Self> {
         match *write.action {
-            WriteAction::Key(key, ..) => vec![Self::new(write.shard, (write.space, key))],
+            WriteAction::Key(key, ..) | WriteAction::Structure(key, _) => {
+                vec![Self::new(write.shard, (write.space, key))]
+            }
             WriteAction::Step(ref decoded) => {
                 let parts = decoded.step.parts_elsewhere().iter().map(|(shard, part)| (*shard, part));
                 let locks = parts

@@ -10,11 +10,23 @@ use proto::{ShardId, SpaceId, WritePrecondition};
 use std::borrow::Cow;
 
 /// Executes a write if its condition holds, updates the key's audit and expiry records, and marks the changes in the running copies.
+#[inline]
 pub(super) fn execute_key_write(
     id: ShardId,
     shard: &mut Shard,
-    (space, key): (SpaceId, &[u8]),
+    place: (SpaceId, &[u8]),
     (write, expect): (KeyWrite<'_>, WritePrecondition),
+    copies: &mut CopyTracker,
+) -> WriteOutcome {
+    write_key(id, shard, place, (write, expect, write.keeps_expiry()), copies)
+}
+
+/// The same, for a caller that decides whether the key keeps its lease or TTL.
+pub(super) fn write_key(
+    id: ShardId,
+    shard: &mut Shard,
+    (space, key): (SpaceId, &[u8]),
+    (write, expect, keeps_expiry): (KeyWrite<'_>, WritePrecondition, bool),
     copies: &mut CopyTracker,
 ) -> WriteOutcome {
     let outcome = shard.execute_write(space, key, write, expect);
@@ -22,7 +34,7 @@ pub(super) fn execute_key_write(
         copies.record_change(id, &CopyPositionInShard::Key(space, Cow::Borrowed(key)), existed, exists);
         copies.record_change(id, &CopyPositionInShard::Tail, true, true);
         audit::update_audit_record(id, shard, (space, key), outcome, copies);
-        if shard.derived.has_expiring_keys() && !write.keeps_expiry() {
+        if shard.derived.has_expiring_keys() && !keeps_expiry {
             clear_key_expiry(id, shard, (space, key), copies);
         }
     }

@@ -17,6 +17,8 @@ pub(super) struct SpaceShardKeyMap {
     /// The bytes of all keys and values.
     bytes: u64,
     values: ValueUsage,
+    /// What the pinned values have allocated.
+    pinned_bytes: usize,
 }
 
 /// Why a key was not removed.
@@ -53,8 +55,9 @@ impl SpaceShardKeyMap {
         SpaceUsage { keys: self.index.len() as u64, bytes: self.bytes }
     }
 
+    /// What the index has allocated, with the values that never leave it.
     pub(super) fn index_bytes(&self) -> usize {
-        self.index.allocated_bytes()
+        self.index.allocated_bytes() + self.pinned_bytes
     }
 
     pub(super) fn value_usage(&self) -> ValueUsage {
@@ -183,7 +186,9 @@ impl SpaceShardKeyMap {
         self.index.update(at, |entry| {
             self.bytes -= entry.value.len() as u64;
             self.values -= entry.value.usage();
+            self.pinned_bytes -= entry.value.pinned_bytes();
             let changed = change(entry);
+            self.pinned_bytes += entry.value.pinned_bytes();
             self.bytes += entry.value.len() as u64;
             self.values += entry.value.usage();
             changed
@@ -193,6 +198,7 @@ impl SpaceShardKeyMap {
     fn insert(&mut self, at: IndexPosition, key: &[u8], entry: VersionedValue) {
         self.bytes += (key.len() + entry.value.len()) as u64;
         self.values += entry.value.usage();
+        self.pinned_bytes += entry.value.pinned_bytes();
         self.index.insert(at, key, entry);
     }
 
@@ -201,6 +207,7 @@ impl SpaceShardKeyMap {
         let entry = self.index.remove(at);
         self.bytes -= (key_bytes + entry.value.len()) as u64;
         self.values -= entry.value.usage();
+        self.pinned_bytes -= entry.value.pinned_bytes();
         entry
     }
 }

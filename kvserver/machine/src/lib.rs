@@ -67,6 +67,7 @@ mod spaces;
 mod state;
 mod state_hash;
 mod stored_chunk;
+mod structures;
 mod system_writes;
 #[cfg(test)]
 mod tests;

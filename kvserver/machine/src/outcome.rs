@@ -5,7 +5,7 @@
 
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use bincode::{Decode, Encode};
-use operations::{OperationResult, Reply};
+use operations::{DeclineReason, OperationResult, Reply};
 use proto::{Code, Error, LeaseId, Revision, ShardTransactionStatus, Version};
 
 /// The outcome of one write, including rejections.
@@ -35,6 +35,10 @@ pub(super) enum WriteOutcome {
     Released { more: bool },
     /// A whole request has ended. Its session has the body of the [receipt](super::receipts).
     Receipt { revision: Revision },
+    /// An addition to a counter, or an update of a structure, took effect.
+    Counted { value: i64, version: Version, revision: Revision },
+    /// One of those did not.
+    Declined(DeclineReason),
 }
 
 impl WriteOutcome {
@@ -46,6 +50,8 @@ impl WriteOutcome {
             Self::Transaction { standing, revision } => Ok(Reply::Transaction { standing, revision }),
             Self::Lease { lease, ttl_ms, left_ms } => Ok(Reply::Lease { lease, ttl_ms, left_ms }),
             Self::Released { more } => Ok(Reply::Released { more }),
+            Self::Counted { value, version, revision } => Ok(Reply::Counted { value, version, revision }),
+            Self::Declined(reason) => Ok(Reply::Declined(reason)),
             Self::LeaseEnded { lease } => {
                 Err(Error::new(Code::LeaseEnded, format!("lease has ended or never was: {lease}")))
             }
@@ -79,15 +85,32 @@ impl WriteOutcome {
                 | Self::LeaseEnded { .. }
                 | Self::Released { .. }
                 | Self::Receipt { .. }
+                | Self::Counted { .. }
+                | Self::Declined(_)
         )
     }
 
     /// Whether the key existed before and whether it exists now; `None` if nothing changed.
     pub(super) fn existence_change(self) -> Option<(bool, bool)> {
         match self {
-            Self::Written { version, .. } => Some((version > Version(1), true)),
             Self::Deleted { .. } => Some((true, false)),
+            _ => self.written_version().map(|version| (version > Version(1), true)),
+        }
+    }
+
+    /// The key's new version, if a value was written.
+    pub(super) fn written_version(self) -> Option<Version> {
+        match self {
+            Self::Written { version, .. } | Self::Counted { version, .. } => Some(version),
             _ => None,
+        }
+    }
+
+    /// This outcome of a put, as that of a write with the result `value`.
+    pub(super) fn with_result(self, value: i64) -> Self {
+        match self {
+            Self::Written { version, revision, .. } => Self::Counted { value, version, revision },
+            refusal => refusal,
         }
     }
 }

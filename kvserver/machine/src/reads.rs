@@ -9,6 +9,7 @@ use super::scan::ScanProjection;
 use super::scan::{self, ScanPage, ScanParams};
 use super::shard::Shard;
 use super::state::KvMachine;
+use super::value::counter_after;
 use super::value_id::ValueId;
 use operations::{EncodedTreeQuery, KeyLifetime, KeyRead, Operation, OperationResult, ReadTarget, Reply};
 use proto::{Code, Error, Record, ShardId, ShardSet, ShardState, SpaceId};
@@ -180,6 +181,7 @@ impl KvMachine {
             }
             Operation::WriteKey { .. }
             | Operation::TreeCommand(_)
+            | Operation::UpdateStructure(_)
             | Operation::Transact { .. }
             | Operation::Conclude { .. }
             | Operation::Lease { .. }
@@ -191,6 +193,19 @@ impl KvMachine {
     #[doc(hidden)]
     pub fn value_length(&self, shard: ShardId, space: SpaceId, key: &[u8]) -> Option<usize> {
         Some(self.served_shard(shard).ok()?.find(space, key)?.entry.value.len())
+    }
+
+    /// How long a counter in a shard that is served here would be after an addition; `None` if that would have no effect.
+    #[doc(hidden)]
+    pub fn counter_length_after(
+        &self,
+        shard: ShardId,
+        space: SpaceId,
+        key: &[u8],
+        amount: i64,
+    ) -> Option<usize> {
+        let present = self.served_shard(shard).ok()?.find(space, key).map(|found| found.entry);
+        Some(counter_after(present, amount).ok()?.to_string().len())
     }
 
     /// A key's record in a shard in any state, with the part of its value that is in memory, and the part before that.

@@ -9,15 +9,15 @@ use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::events::{KeyEventKind, RecentEventBuffer};
 use super::idle_sessions::{IdleSessions, OldestActivity};
 use super::index::IndexEntry;
-use super::keys::{DeleteFailure, SpaceShardKeyMap};
+use super::keys::{DeleteFailure, SpaceShardKeyMap, meets_condition};
 use super::outcome::WriteOutcome;
 use super::record_index::SystemRecordIndex;
 use super::session::ClientSession;
 use super::shard_hash::{ShardHash, TermSign};
 use super::usage::StoreUsage;
-use super::value::StoredValue;
+use super::value::{StoredValue, counter_after};
 use operations::KeyWrite;
-use proto::{ClientSessionId, Revision, Sequence, ShardState, SpaceId, WritePrecondition};
+use proto::{ClientSessionId, Revision, Sequence, ShardState, SpaceId, Version, WritePrecondition};
 use raftstore_machine::ValueUsage;
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -210,29 +210,36 @@ impl Shard {
         key: &[u8],
         change: impl FnOnce(&mut SpaceShardKeyMap) -> T,
     ) -> T {
-        match space {
-            SpaceId::SYSTEM => self.change_system_record(key, change),
-            _ => self.change_key(space, key, change),
+        if space != SpaceId::SYSTEM {
+            return self.change_key(space, key, change);
         }
+        self.index_system_record(key, SystemRecordIndex::remove_record);
+        let changed = self.change_key(SpaceId::SYSTEM, key, change);
+        self.index_system_record(key, SystemRecordIndex::add_record);
+        changed
     }
 
-    /// Runs `change`, which must change only `key`, on the system records and updates the indexes.
-    pub(super) fn change_system_record<T>(
-        &mut self,
-        key: &[u8],
-        change: impl FnOnce(&mut SpaceShardKeyMap) -> T,
-    ) -> T {
-        let mut derived = std::mem::take(&mut self.derived);
-        if let Some(record) = self.system_record(key) {
-            derived.remove_record(key, record);
+    /// Stores or deletes a system record, and updates the indexes. Returns whether it existed.
+    pub(super) fn replace_system_record(&mut self, key: &[u8], record: Option<&[u8]>) -> bool {
+        let revision = self.events.shard_revision().max(Revision(1));
+        let old = self.change_key(SpaceId::SYSTEM, key, |keys| {
+            let Some(record) = record else { return keys.take(key).map(|entry| entry.value) };
+            let mut value = StoredValue::resident(record);
+            let swap = |stored: &mut StoredValue| std::mem::swap(stored, &mut value);
+            let version = keys.update_value_if(key, WritePrecondition::Any, revision, swap);
+            (version.expect("no condition can fail") > Version(1)).then_some(value)
+        });
+        old.iter().for_each(|old| self.derived.remove_record(key, old.in_memory()));
+        record.iter().for_each(|record| self.derived.add_record(key, record));
+        self.usage.held = self.derived.locks.locked_key_count();
+        old.is_some()
+    }
+
+    fn index_system_record(&mut self, key: &[u8], update: fn(&mut SystemRecordIndex, &[u8], &[u8])) {
+        if let Some(entry) = self.spaces.get(&SpaceId::SYSTEM).and_then(|records| records.get(key)) {
+            update(&mut self.derived, key, entry.value.in_memory());
+            self.usage.held = self.derived.locks.locked_key_count();
         }
-        let changed = self.change_key(SpaceId::SYSTEM, key, change);
-        if let Some(record) = self.system_record(key) {
-            derived.add_record(key, record);
-        }
-        self.usage.held = derived.locks.locked_key_count();
-        self.derived = derived;
-        changed
     }
 
     /// Executes one write in a space.
@@ -252,6 +259,7 @@ impl Shard {
                 let length = present.map_or(0, |entry| entry.value.len()) + value.len();
                 self.update_value(space, key, expect, length, |stored| stored.append(value))
             }
+            KeyWrite::Add(amount) => self.add_to_counter(space, key, amount, expect),
             KeyWrite::Delete => match self.change_key(space, key, |keys| keys.delete_if(key, expect)) {
                 Ok(()) => {
                     self.events.push_event(KeyEventKind::Deleted, space, key);
@@ -260,6 +268,26 @@ impl Shard {
                 Err(DeleteFailure::Mismatch(current)) => WriteOutcome::VersionMismatch { current },
                 Err(DeleteFailure::Absent) => WriteOutcome::NotFound,
             },
+        }
+    }
+
+    fn add_to_counter(
+        &mut self,
+        space: SpaceId,
+        key: &[u8],
+        amount: i64,
+        expect: WritePrecondition,
+    ) -> WriteOutcome {
+        let present = self.find(space, key).map(|found| found.entry);
+        let (current, modified) = present.map_or((Version(0), Revision(0)), |it| (it.version, it.modified));
+        if !meets_condition(expect, current, modified) {
+            return WriteOutcome::VersionMismatch { current };
+        }
+        match counter_after(present, amount) {
+            Ok(sum) => self
+                .execute_write(space, key, KeyWrite::Put(sum.to_string().as_bytes()), expect)
+                .with_result(sum),
+            Err(reason) => WriteOutcome::Declined(reason),
         }
     }
 

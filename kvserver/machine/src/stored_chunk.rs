@@ -4,6 +4,7 @@ use super::bounds::VALUE_BYTES_MAX;
 use super::chunk::{self, ChunkWriter, MachineStateRecord};
 use super::value::{INLINE_BYTES_MAX, StoredValue, VersionedValue};
 use super::value_id::ValueId;
+use operations::structure::is_pinned;
 use proto::SpaceId;
 use raftstore_machine::PartialChunk;
 
@@ -18,7 +19,8 @@ pub(super) fn move_values_to_files(
         match record? {
             (space, MachineStateRecord::Key { shard, key, value, version, created, modified })
                 if space != SpaceId::SYSTEM
-                    && (INLINE_BYTES_MAX + 1..=VALUE_BYTES_MAX).contains(&value.len()) =>
+                    && (INLINE_BYTES_MAX + 1..=VALUE_BYTES_MAX).contains(&value.len())
+                    && !is_pinned(value) =>
             {
                 let id = ValueId { shard, space, key, version, modified, length: value.len() };
                 let entry = VersionedValue { value: store(id, value), version, created, modified };

@@ -13,6 +13,7 @@ mod revision_floor;
 mod sessions;
 mod spaces;
 mod state_hash;
+mod structures;
 mod tiering;
 mod transactions;
 mod tree_floors;

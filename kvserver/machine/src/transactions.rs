@@ -76,7 +76,7 @@ impl KvMachine {
         let locks = &shard.derived.locks;
         let is_locked = |key: &[u8]| locks.key_lock_counts(write.space, key) != Default::default();
         let is_held = match *write.action {
-            WriteAction::Key(key, ..) => is_locked(key),
+            WriteAction::Key(key, ..) | WriteAction::Structure(key, _) => is_locked(key),
             WriteAction::MisplacedRead(key) => key.is_some_and(is_locked),
             WriteAction::Step(DecodedStep { ref step, .. }) => {
                 let elsewhere = step.parts_elsewhere();
@@ -134,6 +134,7 @@ impl KvMachine {
             Operation::TreeQuery(query) => (space, query.root, true),
             Operation::WriteKey { .. }
             | Operation::TreeCommand(_)
+            | Operation::UpdateStructure(_)
             | Operation::Transact { .. }
             | Operation::Conclude { .. }
             | Operation::Lease { .. }

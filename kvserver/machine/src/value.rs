@@ -1,12 +1,17 @@
 //! A key's value and counters, wherever the value is. Where it is belongs to this replica alone: no command may depend on it.
 
+use super::allocation::block_bytes;
 use super::extents::{ExtentList, total_length};
+use operations::structure::is_pinned;
+use operations::{DeclineReason, add_to_counter};
 use proto::{Revision, Version};
 use raftstore_machine::{ValueAddress, ValueLocation, ValueUsage};
 use std::ops::Range;
 
 /// The longest value that is kept in its key's slot, and so never leaves memory.
 pub(super) const INLINE_BYTES_MAX: usize = 22;
+
+const _: () = assert!(operations::COUNTER_BYTES_MAX <= INLINE_BYTES_MAX, "a counter is always in memory");
 
 /// The allocation of an [`AppendedValue`]. It counts as evictable while there is a tail, so that many short tails get merged too.
 const APPENDED_OVERHEAD_BYTES: u64 = 48;
@@ -34,6 +39,8 @@ pub(super) enum StoredValue {
     },
     /// A system record: applying a command may read it, so it never leaves memory.
     Resident(Box<[u8]>),
+    /// A value that a command may read, because it is [pinned](is_pinned). It never leaves memory either.
+    Pinned(Box<[u8]>),
     /// Only in memory.
     Unwritten(Box<[u8]>),
     /// In memory and in a file.
@@ -76,10 +83,16 @@ impl Default for StoredValue {
     }
 }
 
+/// The sum of `amount` and the counter in a key's entry, if it has one.
+pub(super) fn counter_after(present: Option<&VersionedValue>, amount: i64) -> Result<i64, DeclineReason> {
+    // A value that may be on disk is too long for a counter, so an empty one stands for it.
+    add_to_counter(present.map(|entry| entry.value.readable_by_commands().unwrap_or_default()), amount)
+}
+
 impl StoredValue {
     pub(super) fn new(value: &[u8]) -> Self {
         if value.len() > INLINE_BYTES_MAX {
-            return Self::Unwritten(value.into());
+            return if is_pinned(value) { Self::Pinned(value.into()) } else { Self::Unwritten(value.into()) };
         }
         let mut bytes = [0; INLINE_BYTES_MAX];
         bytes[..value.len()].copy_from_slice(value);
@@ -115,7 +128,9 @@ impl StoredValue {
     pub(super) fn parts(&self) -> (&[ValueLocation], &[u8]) {
         match self {
             Self::Inline { length, bytes } => (&[], &bytes[..usize::from(*length)]),
-            Self::Resident(bytes) | Self::Unwritten(bytes) | Self::Cached(_, bytes) => (&[], bytes),
+            Self::Resident(bytes) | Self::Pinned(bytes) | Self::Unwritten(bytes) | Self::Cached(_, bytes) => {
+                (&[], bytes)
+            }
             Self::OnDisk(location) => (std::slice::from_ref(location), &[]),
             Self::Appended(value) if value.is_cached => (&[], &value.bytes),
             Self::Appended(value) => (&value.extents, &value.bytes),
@@ -144,6 +159,16 @@ impl StoredValue {
         bytes
     }
 
+    /// Its bytes, if a command may read them: whether it may is the same on every replica.
+    pub(super) fn readable_by_commands(&self) -> Option<&[u8]> {
+        matches!(self, Self::Inline { .. } | Self::Pinned(_)).then(|| self.in_memory())
+    }
+
+    /// What a pinned value has allocated. No [usage](Self::usage) includes that, since eviction cannot free it.
+    pub(super) fn pinned_bytes(&self) -> usize {
+        if let Self::Pinned(bytes) = self { block_bytes(bytes.len()) } else { 0 }
+    }
+
     pub(super) fn len(&self) -> usize {
         let (extents, tail) = self.parts();
         total_length(extents) + tail.len()
@@ -154,13 +179,13 @@ impl StoredValue {
         match self {
             Self::Unwritten(_) | Self::Cached(..) => true,
             Self::Appended(value) => !value.bytes.is_empty(),
-            Self::Inline { .. } | Self::Resident(_) | Self::OnDisk(_) => false,
+            Self::Inline { .. } | Self::Resident(_) | Self::Pinned(_) | Self::OnDisk(_) => false,
         }
     }
 
     pub(super) fn usage(&self) -> ValueUsage {
         let (memory_bytes, unwritten_bytes, file_bytes) = match self {
-            Self::Inline { .. } | Self::Resident(_) => (0, 0, 0),
+            Self::Inline { .. } | Self::Resident(_) | Self::Pinned(_) => (0, 0, 0),
             Self::Unwritten(bytes) => (bytes.len() as u64, bytes.len() as u64, 0),
             Self::Cached(_, bytes) => (bytes.len() as u64, 0, bytes.len() as u64),
             Self::OnDisk(location) => (0, 0, location.length.into()),
@@ -175,9 +200,11 @@ impl StoredValue {
     /// Reuses the allocation if the lengths are equal.
     pub(super) fn replace(&mut self, value: &[u8]) {
         *self = match std::mem::take(self) {
-            Self::Unwritten(mut bytes) | Self::Cached(_, mut bytes) if bytes.len() == value.len() => {
+            Self::Pinned(mut bytes) | Self::Unwritten(mut bytes) | Self::Cached(_, mut bytes)
+                if bytes.len() == value.len() =>
+            {
                 bytes.copy_from_slice(value);
-                Self::Unwritten(bytes)
+                if is_pinned(value) { Self::Pinned(bytes) } else { Self::Unwritten(bytes) }
             }
             _ => Self::new(value),
         };
@@ -193,7 +220,7 @@ impl StoredValue {
         };
         *self = match std::mem::take(self) {
             value if more.is_empty() => value,
-            value @ Self::Inline { .. } => Self::new(&[value.in_memory(), more].concat()),
+            value @ (Self::Inline { .. } | Self::Pinned(_)) => Self::new(&[value.in_memory(), more].concat()),
             Self::Resident(bytes) => Self::Resident(extended(bytes)),
             Self::Unwritten(bytes) => Self::Unwritten(extended(bytes)),
             Self::Cached(address, bytes) => {
@@ -241,7 +268,7 @@ impl StoredValue {
                     Self::on_disk(&extents, &bytes[tail_bytes..])
                 }
             }
-            value @ (Self::Inline { .. } | Self::Resident(_)) => value,
+            value @ (Self::Inline { .. } | Self::Resident(_) | Self::Pinned(_)) => value,
         };
     }
 

@@ -5,6 +5,7 @@ use super::key_write::execute_key_write;
 use super::locks::KeyLockHolderCounts;
 use super::outcome::WriteOutcome;
 use super::shard::Shard;
+use super::structures::apply_structure_update;
 use super::tree_store::ShardTreeStore;
 use super::{leases, transactions};
 use operations::{StepReceipt, WriteAction};
@@ -42,7 +43,7 @@ impl AdmittedWrite<'_> {
     fn respects_locks(&self, shard: &Shard) -> bool {
         let locks = &shard.derived.locks;
         match self.action {
-            WriteAction::Key(key, ..) => {
+            WriteAction::Key(key, ..) | WriteAction::Structure(key, _) => {
                 locks.key_lock_counts(self.space, key) == KeyLockHolderCounts::default()
             }
             WriteAction::Step(decoded) => locks.can_grant(decoded.step.part()),
@@ -76,6 +77,9 @@ pub(super) fn execute_write(
         }
         WriteAction::Tree(root, ref command) => {
             ShardTreeStore { id, shard, space, now_ms, copies }.execute(root, command)
+        }
+        WriteAction::Structure(key, ref update) => {
+            apply_structure_update(id, shard, (space, key), update, copies)
         }
         WriteAction::Step(ref step) => {
             transactions::apply_transaction_step(id, shard, step, (now_ms, copies))

@@ -1,10 +1,10 @@
 //! Routes each [`Request`] to the part of the node that executes it. Permissions were checked before.
 
 use super::frontend::{LEARN_TIME_MAX, NodeService, saturating_millis};
-use crate::encoded;
-use crate::request::{BatchRoutingOptions, RequestMetadata};
-use crate::routing::retry::execute_with_retries;
-use crate::service::{BatchWithDeadline, NodeApi, Transaction, TransactionBatchResults};
+use crate::encoded::{self, EncodedReply};
+use crate::request::{BatchRoutingOptions, RequestMetadata, RoutedReplies};
+use crate::routing::retry::{UnstampedCall, execute_with_retries, stamp_and_retry};
+use crate::service::{BatchWithDeadline, IdempotencyKey, NodeApi, Transaction, TransactionBatchResults};
 use crate::transactions::execution::TransactionSizeClass;
 use crate::watching::selection::WatchSelection;
 use crate::watching::watcher::ActiveWatchStream;
@@ -36,7 +36,9 @@ impl NodeService {
         let (named, coordinator) =
             (RequestMetadata { space, deadline: deadline.into(), request_id }, &self.coordinator);
         match operation {
-            Operation::Batch { message, after } => self.execute_encoded_batch(space, message, after).boxed(),
+            Operation::Batch { message, after } => {
+                self.execute_encoded_batch(space, message, after, None).boxed()
+            }
             Operation::Items(items) => self.execute_operation_batch(named, items).boxed(),
             Operation::Transaction(transaction) => self.run_transaction(named, transaction, stamp).boxed(),
             Operation::Lease(ask) => Box::pin(async move {
@@ -106,11 +108,13 @@ impl NodeService {
         Ok(RequestMetadata { space: self.resolve_space(space, deadline).await?, deadline, request_id })
     }
 
-    async fn execute_encoded_batch(
+    /// The sender of a batch retries it, unless it consists of writes without stamps: then this node does.
+    pub(super) async fn execute_encoded_batch(
         &self,
         name: &str,
         message: Bytes,
         after: Vec<WriteToken>,
+        idempotency_key: Option<&IdempotencyKey>,
     ) -> Result<Reply, Error> {
         let space = match self.lookup_space_id(name) {
             Some(space) => space,
@@ -129,13 +133,30 @@ impl NodeService {
         let options =
             BatchRoutingOptions { consistency: batch.consistency, after: after.as_ref(), ..options };
         let span = tracing::debug_span!("batch", id = %format_args!("{:032x}", batch.request_id));
-        let (mut routed, forwarded) =
-            self.router.route_and_count_forwards(&batch.items, options).instrument(span).await;
+        let lacks_stamp = |item: &Item<'_>| item.stamp.is_none() && item.operation.needs_stamp();
+        let (mut routed, forwarded) = match batch.items.iter().all(lacks_stamp) {
+            false => self.router.route_and_count_forwards(&batch.items, options).instrument(span).await,
+            true => (Box::pin(self.execute_unstamped(batch.items, idempotency_key, options)).await, 0),
+        };
         if space != SpaceId::DEFAULT {
             Box::pin(self.translate_space_errors((space, name), &mut routed.answers, deadline)).await;
         }
         let reply = encoded::join_replies(&routed.answers, routed.lag);
         Ok(Reply::Batch(EncodedBatchReply { reply, epoch: self.router.routes.map_epoch(), forwarded }))
+    }
+
+    async fn execute_unstamped(
+        &self,
+        writes: Vec<Item<'_>>,
+        idempotency_key: Option<&IdempotencyKey>,
+        options: BatchRoutingOptions<'_>,
+    ) -> RoutedReplies {
+        let operations = &Vec::from_iter(writes.into_iter().map(|item| item.operation));
+        let call = UnstampedCall { operations, idempotency_key, answer_bytes_max: usize::MAX };
+        let (answers, lag) =
+            stamp_and_retry(&*self.router, &self.stamps, self.router.shards, call, options).await;
+        let encode = |answer: Result<_, _>| answer.unwrap_or_else(EncodedReply::from_error);
+        RoutedReplies { answers: answers.into_iter().map(encode).collect(), lag }
     }
 
     /// Refuses a caller's batch that has an operation which only nodes send, or one on a tree outside the trees' space.
@@ -146,6 +167,7 @@ impl NodeService {
             match &mut item.operation {
                 Operation::ReadKey { .. }
                 | Operation::WriteKey { .. }
+                | Operation::UpdateStructure(_)
                 | Operation::Scan { .. }
                 | Operation::Last { .. }
                 | Operation::Lease { word: LeaseCommand::KeepAlive(_), .. } => {}

@@ -32,6 +32,13 @@ impl ReceiptApi for NodeService {
         key: RetryKey,
     ) -> BoxFuture<'a, Result<Reply, Error>> {
         Box::pin(async move {
+            if let (Operation::Batch { message, after }, RetryKey::Named(named)) = (&request.operation, &key)
+            {
+                // Each of its writes is one log command, whose session keeps the reply.
+                let (message, after) = (message.clone(), after.clone());
+                return Box::pin(self.execute_encoded_batch(request.space, message, after, Some(&named.key)))
+                    .await;
+            }
             match self.locate_receipt(&request, &key).await? {
                 None => self.dispatch_request(request, None).await,
                 Some(call) if is_one_command(&request.operation) => {

@@ -152,6 +152,7 @@ fn classify_for_write_pause(operation: &Operation<'_>) -> WritePauseTreatment {
         | Operation::Last { .. }
         | Operation::TreeQuery(_)
         | Operation::TreeCommand(_)
+        | Operation::UpdateStructure(_)
         | Operation::Lease { .. }
         | Operation::Expire { .. } => WritePauseTreatment::Waits,
     }

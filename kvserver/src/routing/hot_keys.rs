@@ -66,6 +66,7 @@ impl HotKeySketch {
         match *operation {
             Operation::ReadKey { key, .. } => self.lock_current().add(space, shard, key, true),
             Operation::WriteKey { key, .. } => self.lock_current().add(space, shard, key, false),
+            Operation::UpdateStructure(update) => self.lock_current().add(space, shard, update.key, false),
             Operation::Transact { step, .. } => {
                 let Ok(DecodedStep { step, .. }) = step.decode() else { return };
                 let mut summaries = self.lock_current();

@@ -12,13 +12,13 @@ use crate::encoded::EncodedReply;
 use crate::request::BatchRoutingOptions;
 use crate::routing::router::BatchRouter;
 use crate::routing::stamps::{OpenSequenceGuard, SessionStampAllocator, SessionWindowPermit};
-use crate::service::{Answer, BatchWithDeadline, IdempotencyKey, Operation, Reply};
+use crate::service::{Answer, BatchWithDeadline, IdempotencyKey, Reply};
 use common::backoff::{Backoff, jitter};
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt, join_all};
 use futures_util::stream::FuturesUnordered;
 use kvserver_http::{ReadAfterWriteBarrier, named_stamp};
-use operations::Item;
+use operations::{Item, Operation};
 use proto::{Code, Error, FailureOutcome, GroupId, SessionStamp, ShardId, SpaceId};
 use raftstore::random;
 use std::collections::BTreeMap;
@@ -32,6 +32,15 @@ const RETRY_MIN: Duration = Duration::from_millis(5);
 
 /// The longest backoff, which bounds how late a newly elected leader is found.
 const RETRY_MAX: Duration = Duration::from_millis(100);
+
+/// The operations of a caller without a session.
+#[derive(Clone, Copy)]
+pub(crate) struct UnstampedCall<'a> {
+    pub(crate) operations: &'a [Operation<'a>],
+    pub(crate) idempotency_key: Option<&'a IdempotencyKey>,
+    /// The most bytes of values in all replies.
+    pub(crate) answer_bytes_max: usize,
+}
 
 /// Where a write's stamp comes from.
 enum SessionStampSource {
@@ -83,7 +92,7 @@ enum RetryDecision {
 
 struct StampedBatchRetryDriver<'a> {
     stamps: &'a SessionStampAllocator,
-    call: &'a BatchWithDeadline,
+    call: UnstampedCall<'a>,
     /// One future for each shard in `turns` that still waits for its permit.
     queue: FuturesUnordered<BoxFuture<'a, (ShardId, SessionWindowPermit)>>,
     /// The shards for which writes await stamps, each with its permit once granted.
@@ -93,7 +102,7 @@ struct StampedBatchRetryDriver<'a> {
 
 /// What the groups of one call have answered.
 struct CallReplies {
-    answers: Vec<Option<Answer>>,
+    answers: Vec<Option<Result<EncodedReply, Error>>>,
     /// The remaining budget for values; `None` once one did not fit, which makes further reads pointless.
     bytes_left: Option<usize>,
 }
@@ -110,6 +119,28 @@ pub(crate) async fn execute_with_retries(
 ) -> (Vec<Answer>, Duration) {
     let terms = BatchRoutingOptions::new(space, call.deadline, call.request_id);
     let terms = BatchRoutingOptions { consistency: call.consistency, after, ..terms };
+    let unstamped = UnstampedCall {
+        operations: &Vec::from_iter(call.operations.iter().map(Operation::from)),
+        idempotency_key: call.idempotency_key.as_ref(),
+        answer_bytes_max: call.answer_bytes_max,
+    };
+    let (answers, lag) = stamp_and_retry(route, stamps, shards, unstamped, terms).await;
+    (answers.into_iter().map(|answer| to_released_reply(&answer?)).collect(), lag)
+}
+
+fn to_released_reply(encoded: &EncodedReply) -> Answer {
+    let mismatch = || Error::unknown(Code::Internal, "the reply does not match the request");
+    Ok(Reply::from_borrowed(encoded.bytes(), &encoded.decode()?.into_released().ok_or_else(mismatch)?))
+}
+
+/// As [`execute_with_retries`], for any operation.
+pub(crate) async fn stamp_and_retry(
+    route: &impl BatchRouter,
+    stamps: &SessionStampAllocator,
+    shards: u32,
+    call: UnstampedCall<'_>,
+    terms: BatchRoutingOptions<'_>,
+) -> (Vec<Result<EncodedReply, Error>>, Duration) {
     let answers = vec![None; call.operations.len()];
     let replies = Mutex::new(CallReplies { answers, bytes_left: Some(call.answer_bytes_max) });
     let settle = |pending| {
@@ -117,7 +148,7 @@ pub(crate) async fn execute_with_retries(
         StampedBatchRetryDriver { stamps, call, queue, turns, replies: &replies }
             .settle(route, pending, terms)
     };
-    let mut pending = pending_operations(space, shards, call);
+    let mut pending = pending_operations(terms.space, shards, call);
     for (open, stamp) in pending.iter_mut().zip(route.caller_stamps()) {
         if let Some(stamp) = stamp {
             open.stamped = SessionStampSource::Keyed(*stamp);
@@ -128,27 +159,25 @@ pub(crate) async fn execute_with_retries(
     } else {
         let mut by_group: BTreeMap<Option<GroupId>, Vec<PendingOperation>> = BTreeMap::new();
         for open in pending {
-            let group = operations::Operation::from(&call.operations[open.at])
-                .key()
-                .and_then(|key| route.group_of(key));
+            let group = call.operations[open.at].key().and_then(|key| route.group_of(key));
             by_group.entry(group).or_default().push(open);
         }
         join_all(by_group.into_values().map(settle)).await.into_iter().max().unwrap_or_default()
     };
-    let answer = |answer: Option<Answer>| answer.expect("the loop ends when every operation is answered");
+    let answer = |answer: Option<_>| answer.expect("the loop ends when every operation is answered");
     let replies = replies.into_inner().unwrap_or_else(PoisonError::into_inner);
     (replies.answers.into_iter().map(answer).collect(), lag)
 }
 
 /// The operations of `call`; writes under the front end's own sessions await their stamps.
-fn pending_operations(space: SpaceId, shards: u32, call: &BatchWithDeadline) -> Vec<PendingOperation> {
-    let stamped = |at: usize, operation: &Operation| {
-        let borrowed = operations::Operation::from(operation);
-        match (borrowed.key().filter(|_| !borrowed.is_read()), &call.idempotency_key) {
-            (Some(_), Some(name)) => SessionStampSource::Keyed(idempotency_stamp(name, space, at, operation)),
-            (Some(key), None) => SessionStampSource::Waiting(proto::shard_of(key, shards)),
-            (None, _) => SessionStampSource::Unstamped,
-        }
+fn pending_operations(space: SpaceId, shards: u32, call: UnstampedCall<'_>) -> Vec<PendingOperation> {
+    let stamped = |at: usize, operation: &Operation<'_>| match (
+        operation.key().filter(|_| !operation.is_read()),
+        call.idempotency_key,
+    ) {
+        (Some(_), Some(name)) => SessionStampSource::Keyed(idempotency_stamp(name, space, at, operation)),
+        (Some(key), None) => SessionStampSource::Waiting(proto::shard_of(key, shards)),
+        (None, _) => SessionStampSource::Unstamped,
     };
     let pending = |(at, operation)| PendingOperation {
         at,
@@ -263,17 +292,17 @@ impl<'a> StampedBatchRetryDriver<'a> {
         if ready.is_empty() {
             return (ready, Duration::ZERO);
         }
-        let operations = &self.call.operations;
+        let operations = self.call.operations;
         let items: Vec<Item<'_>> = ready
             .iter()
-            .map(|open| Item { stamp: open.stamped.stamp(), operation: (&operations[open.at]).into() })
+            .map(|open| Item { stamp: open.stamped.stamp(), operation: operations[open.at].clone() })
             .collect();
         let routed = route.execute_batch_once(&items, terms).await;
         assert_eq!(routed.answers.len(), ready.len(), "every item is answered");
         let last = terms.time_left() <= pause;
         let judged = ready.into_iter().zip(routed.answers);
         let mut again =
-            judged.filter_map(|(open, answer)| self.finish_or_retry(open, &answer, last)).collect();
+            judged.filter_map(|(open, answer)| self.finish_or_retry(open, answer, last)).collect();
         self.fail_pending_reads(&mut again);
         (again, routed.lag)
     }
@@ -298,18 +327,15 @@ impl<'a> StampedBatchRetryDriver<'a> {
     fn finish_or_retry(
         &mut self,
         mut open: PendingOperation,
-        encoded: &EncodedReply,
+        encoded: EncodedReply,
         last: bool,
     ) -> Option<PendingOperation> {
-        let answer = match encoded.decode() {
-            Ok(reply) => {
+        let answer = match encoded.decode_error() {
+            None => {
                 open.stamped.mark_session_confirmed();
-                match reply.into_released() {
-                    Some(reply) => self.charge_reply_budget(Reply::from_borrowed(encoded.bytes(), &reply)),
-                    None => Err(Error::unknown(Code::Internal, "the reply does not match the request")),
-                }
+                self.charge_reply_budget(&self.call.operations[open.at], encoded)
             }
-            Err(error) => match self.classify_error(&mut open, error) {
+            Some(error) => match self.classify_error(&mut open, error) {
                 RetryDecision::Retry(_) if !last => return Some(open),
                 RetryDecision::Retry(error) | RetryDecision::Final(error) => Err(error),
             },
@@ -340,9 +366,7 @@ impl<'a> StampedBatchRetryDriver<'a> {
                     Code::TooStale => false,
                     // Retrying a write would add to the overload, and its caller can wait just as well.
                     Code::Overloaded => is_read,
-                    Code::Contended => {
-                        !operations::Operation::from(&self.call.operations[open.at]).is_internal()
-                    }
+                    Code::Contended => !self.call.operations[open.at].is_internal(),
                     _ => error.retryable(),
                 };
                 let error = Error { outcome, ..error };
@@ -369,8 +393,13 @@ impl<'a> StampedBatchRetryDriver<'a> {
     }
 
     /// `reply`, unless its value exceeds the remaining budget.
-    fn charge_reply_budget(&mut self, reply: Reply) -> Answer {
-        let Reply::Value { value, .. } = &reply else { return Ok(reply) };
+    fn charge_reply_budget(
+        &mut self,
+        operation: &Operation<'_>,
+        reply: EncodedReply,
+    ) -> Result<EncodedReply, Error> {
+        let decoded = matches!(operation, Operation::ReadKey { .. }).then(|| reply.decode());
+        let Some(Ok(operations::Reply::Value { value, .. })) = decoded else { return Ok(reply) };
         let mut replies = self.lock_replies();
         replies.bytes_left = replies.bytes_left.and_then(|left| left.checked_sub(value.len()));
         match replies.bytes_left {
@@ -405,10 +434,9 @@ fn idempotency_stamp(
     name: &IdempotencyKey,
     space: SpaceId,
     at: usize,
-    operation: &Operation,
+    operation: &Operation<'_>,
 ) -> SessionStamp {
-    let operation = operations::Operation::from(operation);
-    named_stamp((name, at), (space, operation.key().unwrap_or_default()), &proto::encode(&operation))
+    named_stamp((name, at), (space, operation.key().unwrap_or_default()), &proto::encode(operation))
 }
 
 #[cfg(test)]

@@ -106,16 +106,16 @@ impl SpaceAdmissionRules {
             }
         })?;
         match operation {
+            Operation::WriteKey { .. } | Operation::UpdateStructure(_) if self.holds_trees => {
+                Err(Error::new(
+                    Code::Forbidden,
+                    format!(
+                        "the keys of {} are the records of trees, and change only through those",
+                        trees::SPACE
+                    ),
+                ))
+            }
             Operation::WriteKey { write, .. } => {
-                if self.holds_trees {
-                    return Err(Error::new(
-                        Code::Forbidden,
-                        format!(
-                            "the keys of {} are the records of trees, and change only through those",
-                            trees::SPACE
-                        ),
-                    ));
-                }
                 write.growth().map_or(Ok(()), |growth| self.check_value_size(growth.applied_to(0)))
             }
             Operation::ReadKey { .. }
@@ -123,6 +123,7 @@ impl SpaceAdmissionRules {
             | Operation::Last { .. }
             | Operation::TreeQuery(_)
             | Operation::TreeCommand(_)
+            | Operation::UpdateStructure(_)
             | Operation::Transact { .. }
             | Operation::Conclude { .. }
             | Operation::Lease { .. }

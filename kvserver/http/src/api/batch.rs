@@ -121,6 +121,7 @@ fn bound_of_binary_batch(message: &[u8]) -> ReplyBound {
             Operation::ReadKey { .. } | Operation::Last { .. } | Operation::TreeQuery(_) => bound.values += 1,
             Operation::WriteKey { .. }
             | Operation::TreeCommand(_)
+            | Operation::UpdateStructure(_)
             | Operation::Transact { .. }
             | Operation::Conclude { .. }
             | Operation::Lease { .. }

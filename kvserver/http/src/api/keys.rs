@@ -87,7 +87,7 @@ pub(super) const KEY: ParameterDoc = ParameterDoc::path_parameter(
 );
 
 /// A key that may be new.
-const NEW_KEY: ParameterDoc = ParameterDoc::path_parameter(
+pub(super) const NEW_KEY: ParameterDoc = ParameterDoc::path_parameter(
     "key",
     "Any bytes, percent-encoded; slashes need no encoding. Nothing is normalised. At most 4,096 bytes.",
     || json!({"type": "string", "minLength": 1, "maxLength": Limits::default().key_bytes_max}),
@@ -353,7 +353,7 @@ pub(crate) fn written_status(version: Version) -> StatusCode {
 }
 
 /// Adds the entity tag, version and revision headers, which share one allocation.
-fn add_version_headers(
+pub(super) fn add_version_headers(
     server: &HttpServerState,
     response: &mut Response,
     version: Version,

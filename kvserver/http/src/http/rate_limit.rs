@@ -101,6 +101,7 @@ fn is_rate_limited(operation: &operations::Operation<'_>) -> bool {
         | Operation::Last { .. }
         | Operation::TreeQuery(_)
         | Operation::TreeCommand(_)
+        | Operation::UpdateStructure(_)
         | Operation::Transact { .. }
         | Operation::Conclude { .. }
         | Operation::Expire { .. } => true,

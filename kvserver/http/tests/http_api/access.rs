@@ -194,6 +194,7 @@ async fn every_key_is_authorized() {
         ("reader", "POST /v1/txn", txn("", "app/3"), 403),
         ("app", "POST /v1/sequences/app/jobs/", "v".into(), 200),
         ("app", "POST /v1/sequences/jobs/", "v".into(), 403),
+        ("app", "POST /v1/counters/n", String::new(), 403),
         ("app", "POST /v1/sequences", r#"{"prefix":"app/jobs/","last":1}"#.into(), 200),
         ("app", "POST /v1/sequences", r#"{"prefix":"jobs/","last":1}"#.into(), 403),
         ("app", "GET /v1/watch?key=app/1&wait=0", String::new(), 200),

@@ -13,6 +13,9 @@ const PAGE: (&str, &str) = ("origin", "https://evil.example");
 
 const GZIP: (&str, &str) = ("content-encoding", "gzip");
 
+/// The parts of a path that a key follows.
+const KEYED_PARTS: [&str; 4] = ["kv", "sequences", "counters", "last-change"];
+
 type Served = BTreeSet<(String, String, u16)>;
 
 fn route(path: &str) -> String {
@@ -33,7 +36,7 @@ fn route(path: &str) -> String {
     let in_space = path.strip_prefix("/v1/spaces/").and_then(|rest| rest.split_once('/'));
     if let Some((_, rest)) = in_space {
         let rest = match rest.split_once('/') {
-            Some((part @ ("kv" | "sequences" | "last-change"), _)) => format!("{part}/{{key}}"),
+            Some((part, _)) if KEYED_PARTS.contains(&part) => format!("{part}/{{key}}"),
             _ => rest.to_owned(),
         };
         return format!("/v1/spaces/{{space}}/{rest}");
@@ -43,13 +46,10 @@ fn route(path: &str) -> String {
             .split_once('/')
             .map_or("/v1/leases/{lease}".into(), |(_, word)| format!("/v1/leases/{{lease}}/{word}"));
     }
-    if path.starts_with("/v1/last-change/") {
-        return "/v1/last-change/{key}".into();
+    match path.strip_prefix("/v1/").and_then(|rest| rest.split_once('/')) {
+        Some((part, _)) if KEYED_PARTS.contains(&part) => format!("/v1/{part}/{{key}}"),
+        _ => path.into(),
     }
-    if path.starts_with("/v1/sequences/") {
-        return "/v1/sequences/{key}".into();
-    }
-    if path.starts_with("/v1/kv/") { "/v1/kv/{key}".into() } else { path.into() }
 }
 
 /// Records what was served, and checks the response against the document.
@@ -153,6 +153,9 @@ async fn every_status_of_every_route() {
         note(&document, &mut served, line, &stand.ask(line, &[], b"").await);
     }
     keep_tokens(&stand, &document, &mut served).await;
+    for root in ["/v1", "/v1/spaces/s"] {
+        add_to_counter(&stand, &document, &mut served, root).await;
+    }
     back_up_too_early(&stand, &document, &mut served).await;
     retry_writes(&stand, &document, &mut served).await;
     lack_tokens(&document, &mut served).await;
@@ -467,6 +470,22 @@ async fn put_next(stand: &Stand, document: &Value, served: &mut Served, root: &s
     let mut wire = Wire::connect(stand.address).await;
     wire.send(format!("{line} HTTP/1.1\r\nhost: test\r\ncontent-length: 9\r\n\r\n")).await;
     note(document, served, &line, &wire.answer(false).await);
+}
+
+/// The counter route below `root`, with success and every error.
+async fn add_to_counter(stand: &Stand, document: &Value, served: &mut Served, root: &str) {
+    let line = format!("POST {root}/counters/n");
+    let codes = [Code::InsufficientStorage, Code::VersionMismatch { current: proto::Version(1) }];
+    refuse(stand, document, served, (&line, &[], b""), codes.into_iter().chain(missing(root))).await;
+    for (query, status) in [("", 201), ("?by=2", 200), ("?by=1.5", 400), ("?by=", 400)] {
+        let answer = stand.ask(&format!("{line}{query}"), &[], b"").await;
+        assert_eq!(answer.status, status, "{query}");
+        note(document, served, &line, &answer);
+    }
+    assert_eq!(stand.ask(&line, &[("if-lease", "7")], b"").await.status, 400);
+    stand.fake.state.lock().unwrap().level = Some(FormatLevel::FIRST);
+    assert_eq!(stand.ask(&line, &[], b"").await.status, 409);
+    stand.fake.state.lock().unwrap().level = None;
 }
 
 /// The routes that delete a prefix below `root`, with success and every error.

@@ -301,10 +301,20 @@ impl Fake {
             return Err(failure.clone());
         }
         state.batches.push(request.clone());
-        let decoded: proto::BatchRequest<'_> =
+        let decoded: operations::BatchRequest<'_> =
             proto::decode(&request).map_err(|error| Error::new(Code::BadRequest, error.to_string()))?;
-        let answers = decoded.items.iter().map(|_| Err(Error::new(Code::NotFound, "nothing here")));
-        let reply = proto::BatchReply { answers: answers.collect(), lag_ms: 0 };
+        let answers = decoded.items.iter().map(|item| match item.operation {
+            // As if the counter had grown by one with each version.
+            operations::Operation::WriteKey { write: operations::KeyWrite::Add(value), .. } => {
+                Ok(operations::Reply::Counted {
+                    value,
+                    version: Version(value as u64),
+                    revision: Revision(1),
+                })
+            }
+            _ => Err(Error::new(Code::NotFound, "nothing here")),
+        });
+        let reply = operations::BatchReply { answers: answers.collect(), lag_ms: 0 };
         let reply = Bytes::from(proto::encode(&reply));
         Ok(EncodedBatchReply { reply, epoch: Some(Epoch(7)), forwarded: decoded.items.len() / 2 })
     }

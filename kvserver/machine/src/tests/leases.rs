@@ -12,7 +12,7 @@ const TTL_MS: u64 = 10_000;
 
 impl MachineHarness {
     /// The lease, and how much time it has left.
-    fn of_lease(&mut self, word: LeaseCommand) -> Result<(LeaseId, u64), Code> {
+    pub(super) fn of_lease(&mut self, word: LeaseCommand) -> Result<(LeaseId, u64), Code> {
         match proto::decode::<OperationResult<'_>>(&self.write(Operation::Lease { key: b"own", word }))
             .unwrap()
         {
@@ -22,7 +22,7 @@ impl MachineHarness {
         }
     }
 
-    fn grant(&mut self) -> LeaseId {
+    pub(super) fn grant(&mut self) -> LeaseId {
         self.of_lease(LeaseCommand::Grant { ttl_ms: TTL_MS }).unwrap().0
     }
 
@@ -43,7 +43,7 @@ impl MachineHarness {
     }
 
     /// Puts a key with the given expiry.
-    fn put_until(&mut self, key: &[u8], stay: KeyExpiry) -> Result<(), Code> {
+    pub(super) fn put_until(&mut self, key: &[u8], stay: KeyExpiry) -> Result<(), Code> {
         let step = TransactionStep::Commit {
             transaction: TransactionId(1),
             part: staying(key, stay),
@@ -54,7 +54,7 @@ impl MachineHarness {
         proto::decode::<OperationResult<'_>>(&answer).unwrap().map(drop).map_err(|error| error.code)
     }
 
-    fn prepare_until(
+    pub(super) fn prepare_until(
         &mut self,
         transaction: TransactionId,
         key: &[u8],
@@ -71,7 +71,7 @@ impl MachineHarness {
         ));
     }
 
-    fn finish(&mut self, transaction: TransactionId) {
+    pub(super) fn finish(&mut self, transaction: TransactionId) {
         let (transaction, word) =
             (transaction.0.to_le_bytes(), TransactionResolutionMessage::Finish { committed: true });
         self.write(Operation::Conclude { key: b"own", transaction, word });

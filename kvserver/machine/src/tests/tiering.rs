@@ -43,7 +43,7 @@ impl FakeValueFiles {
         chunk.fill(&Vec::from_iter(chunk.gaps.iter().map(|(_, value)| self.read(value))))
     }
 
-    fn digest(&self, machine: &KvMachine) -> u64 {
+    pub(super) fn digest(&self, machine: &KvMachine) -> u64 {
         machine.digest_with(&|value| Some(self.read(&value))).unwrap()
     }
 
@@ -77,7 +77,7 @@ fn lacking(machine: &KvMachine, operation: &Operation<'_>) -> Vec<ColdValue> {
     reads.cold.into_iter().map(|(_, value)| value).collect()
 }
 
-fn load_stored(chunks: &[Vec<u8>]) -> KvMachine {
+pub(super) fn load_stored(chunks: &[Vec<u8>]) -> KvMachine {
     let mut machine = KvMachine::new();
     chunks.iter().for_each(|chunk| machine.load_with_files(chunk).unwrap());
     check_invariants(&machine);

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::request::RoutedReplies;
+use crate::service::Operation;
 use bytes::Bytes;
 use operations::OperationResult as Wire;
 use proto::{ClientSessionId, Epoch, GroupId, Revision, Sequence, Version, WritePrecondition};
@@ -252,21 +253,23 @@ async fn a_turn_that_came_is_taken_first() {
         std::iter::from_fn(|| stamps.try_issue_stamp(shard)).collect::<Vec<OpenSequenceGuard>>()
     });
     full[0].mark_session_confirmed();
-    let call = call(keys.map(put).into());
+    let operations =
+        &keys.map(|key| operations::Operation::put(key.as_bytes(), b"v", WritePrecondition::Any));
+    let call = UnstampedCall { operations, idempotency_key: None, answer_bytes_max: 0 };
+    let deadline = Instant::now() + Duration::from_secs(5);
     let replies = Mutex::new(CallReplies { answers: vec![None; 2], bytes_left: None });
     let (queue, turns) = (FuturesUnordered::new(), BTreeMap::new());
-    let mut settlement =
-        StampedBatchRetryDriver { stamps: &stamps, call: &call, queue, turns, replies: &replies };
-    let (ready, waiting) = settlement.assign_stamps(pending_operations(SpaceId::DEFAULT, 256, &call));
+    let mut settlement = StampedBatchRetryDriver { stamps: &stamps, call, queue, turns, replies: &replies };
+    let (ready, waiting) = settlement.assign_stamps(pending_operations(SpaceId::DEFAULT, 256, call));
     assert_eq!((ready.len(), waiting.len()), (0, 2));
     // Another call ends between two looks at the queue, as it may on another thread.
     full.remove(0);
     settlement.collect_permits();
-    assert!(settlement.wait_for_permit(call.deadline).now_or_never().is_some(), "a turn has come");
+    assert!(settlement.wait_for_permit(deadline).now_or_never().is_some(), "a turn has come");
     let (ready, waiting) = settlement.assign_stamps(waiting);
     assert_eq!(ready.iter().map(|open| open.at).collect::<Vec<_>>(), [0]);
     assert_eq!(waiting.len(), 1);
-    assert!(settlement.wait_for_permit(call.deadline).now_or_never().is_none(), "the other has not");
+    assert!(settlement.wait_for_permit(deadline).now_or_never().is_none(), "the other has not");
 }
 
 /// An expired session is replaced, and a write without effect is retried under the new one.

@@ -8,7 +8,7 @@ use crate::replica::Replica;
 use crate::request::{BatchRoutingOptions, RoutedReplies};
 use crate::routing::spaces::{SpaceAdmissionRules, UsageRefreshAwaitedNodes};
 use kvserver_machine::{KvMachine, SpaceUsage};
-use operations::{Item, Operation, ValueLengthChange};
+use operations::{Item, KeyWrite, Operation, ValueLengthChange};
 use proto::{ClusterMap, Code, Error, ShardState, SpaceId, SpaceLimits, SpaceLookupStatus};
 use raftstore::sleep_aligned;
 use std::sync::Arc;
@@ -113,11 +113,24 @@ fn check_space_limits(
     held += elsewhere;
     let mut judge = |item: &Item<'_>| -> Result<(), Error> {
         rules.check_operation_allowed(&item.operation)?;
+        let mut items = SpaceUsage::default();
         let added = match item.operation {
+            Operation::WriteKey { key, write: KeyWrite::Add(amount), .. } => machine
+                .counter_length_after(proto::shard_of(key, shards), space, key, amount)
+                .map(|length| (key, ValueLengthChange::To(length))),
             Operation::WriteKey { key, write, .. } => write.growth().map(|growth| (key, growth)),
             // A tree's root exists, so this counts no key.
             Operation::TreeCommand(command) => {
                 command.adds_data.then_some((command.root, ValueLengthChange::By(command.bytes.len())))
+            }
+            // An upper bound. The sender of a refused update falls back on a transaction, which is counted exactly.
+            Operation::UpdateStructure(update) => {
+                let decoded = update.decode()?;
+                for (suffix, value) in decoded.item_sizes() {
+                    rules.check_value_size(value)?;
+                    items += SpaceUsage { keys: 1, bytes: (update.key.len() + suffix + value) as u64 };
+                }
+                Some((update.key, ValueLengthChange::By(decoded.head_growth_max())))
             }
             Operation::ReadKey { .. }
             | Operation::Scan { .. }
@@ -138,8 +151,9 @@ fn check_space_limits(
         let length = growth.applied_to(present.unwrap_or_default());
         rules.check_value_size(length)?;
         let (before, after) = (present.map_or(0, |length| key.len() + length), key.len() + length);
-        let adds =
+        let mut adds =
             SpaceUsage { keys: u64::from(present.is_none()), bytes: after.saturating_sub(before) as u64 };
+        adds += items;
         rules.check_quota(held, adds)?;
         held += adds;
         Ok(())

@@ -9,6 +9,7 @@
 
 use crate::operation::{KeyRead, KeyWrite, Operation, Reply};
 use crate::step::EncodedStep;
+use crate::structure::EncodedStructureUpdate;
 use crate::tree::{EncodedTreeCommand, EncodedTreeQuery};
 use bincode::de::BorrowDecoder;
 use bincode::enc::Encoder;
@@ -32,6 +33,8 @@ mod tag {
         Expire,
         Last,
         Lifetime,
+        Add,
+        UpdateStructure,
     }
 }
 
@@ -47,6 +50,7 @@ impl Encode for Operation<'_> {
                 KeyWrite::Put(value) => (Tag::Put, key, value, expect).encode(to),
                 KeyWrite::Append(value) => (Tag::Append, key, value, expect).encode(to),
                 KeyWrite::Delete => (Tag::Delete, key, expect).encode(to),
+                KeyWrite::Add(amount) => (Tag::Add, key, amount, expect).encode(to),
             },
             Self::Scan { prefix, after, start, limit, bytes_max } => {
                 (Tag::Scan, prefix, after, start, limit, bytes_max).encode(to)
@@ -60,6 +64,9 @@ impl Encode for Operation<'_> {
             Self::TreeCommand(EncodedTreeCommand { root: key, adds_data, bytes })
             | Self::Transact { key, adds_data, step: EncodedStep(bytes) } => {
                 (Tag::Transact, key, adds_data, bytes).encode(to)
+            }
+            Self::UpdateStructure(EncodedStructureUpdate { key, bytes }) => {
+                (Tag::UpdateStructure, key, bytes).encode(to)
             }
             Self::Conclude { key, transaction, word } => (Tag::Conclude, key, transaction, word).encode(to),
             Self::Lease { key, word } => (Tag::Lease, key, word).encode(to),
@@ -85,6 +92,12 @@ impl<'de: 'a, 'a, Context> BorrowDecode<'de, Context> for Operation<'a> {
             },
             Tag::Delete => {
                 Self::WriteKey { key: field(from)?, write: KeyWrite::Delete, expect: field(from)? }
+            }
+            Tag::Add => {
+                Self::WriteKey { key: field(from)?, write: KeyWrite::Add(field(from)?), expect: field(from)? }
+            }
+            Tag::UpdateStructure => {
+                Self::UpdateStructure(EncodedStructureUpdate { key: field(from)?, bytes: field(from)? })
             }
             Tag::Scan => Self::Scan {
                 prefix: field(from)?,
@@ -209,7 +222,7 @@ impl<'a> Reply<'a> {
             Self::Transaction { standing, revision } => Some(Released::Transaction { standing, revision }),
             Self::Lease { lease, ttl_ms, left_ms } => Some(Released::Lease { lease, ttl_ms, left_ms }),
             Self::Released { more } => Some(Released::Released { more }),
-            Self::Lifetime(_) => None,
+            Self::Lifetime(_) | Self::Counted { .. } | Self::Declined(_) => None,
         }
     }
 }
@@ -246,6 +259,20 @@ mod tests {
         let query = EncodedTreeQuery { root: key, bytes: b"q", bytes_max: 8 };
         check(Operation::TreeQuery(query), &[1, 9, 1, b'k', 1, 1, b'q', 0, 8]);
         check(Operation::ReadKey { key, read: KeyRead::Lifetime }, &[1, 10, 1, b'k']);
+        check(Operation::WriteKey { key, write: KeyWrite::Add(-2), expect }, &[1, 11, 1, b'k', 3, 2]);
+        let update = EncodedStructureUpdate { key, bytes: b"u" };
+        check(Operation::UpdateStructure(update), &[1, 12, 1, b'k', 1, b'u']);
+    }
+
+    /// The replies to writes that read their values keep their bytes.
+    #[test]
+    fn golden_counter_replies() {
+        use crate::counter::DeclineReason::{Contended, NeedsTransaction, NotAnInteger, Overflow};
+        let counted = Reply::Counted { value: -2, version: proto::Version(4), revision: proto::Revision(5) };
+        assert_eq!(proto::encode(&counted), [1, 9, 3, 4, 5]);
+        for (reason, tag) in [NotAnInteger, Overflow, Contended, NeedsTransaction].into_iter().zip(0..) {
+            assert_eq!(proto::encode(&Reply::Declined(reason)), [1, 10, tag]);
+        }
     }
 
     /// Each lifetime keeps its bytes.

@@ -5,6 +5,7 @@
 use crate::codec::field;
 use crate::operation::{KeyWrite, Operation};
 use crate::step::DecodedStep;
+use crate::structure::StructureUpdate;
 use bincode::de::BorrowDecoder;
 use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
@@ -79,6 +80,8 @@ pub enum WriteAction<'a> {
     Key(&'a [u8], KeyWrite<'a>, WritePrecondition),
     /// Changes a tree.
     Tree(TreeRoot<'a>, TreeCommand<'a>),
+    /// Changes the Redis key whose head has this key.
+    Structure(&'a [u8], StructureUpdate<'a>),
     /// Runs a step of a transaction.
     Step(DecodedStep<'a>),
     /// Ends a transaction.
@@ -92,7 +95,7 @@ pub enum WriteAction<'a> {
 }
 
 impl<'a> WriteAction<'a> {
-    /// Decodes the step or tree command in `operation`. A node must do this before it proposes the write, because every replica
+    /// Decodes the step, tree command or update in `operation`. A node must do this before it proposes the write, because every replica
     /// stops at one that it cannot decode.
     ///
     /// # Errors
@@ -103,6 +106,9 @@ impl<'a> WriteAction<'a> {
             Operation::WriteKey { key, write, expect } => Ok(Self::Key(key, write, expect)),
             Operation::TreeCommand(command) => {
                 command.decode().map(|(root, command)| Self::Tree(root, command))
+            }
+            Operation::UpdateStructure(update) => {
+                update.decode().map(|decoded| Self::Structure(update.key, decoded))
             }
             Operation::Transact { step, .. } => step.decode().map(Self::Step),
             Operation::Conclude { transaction, word, .. } => {

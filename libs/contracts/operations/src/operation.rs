@@ -1,6 +1,8 @@
 //! The operations and their replies, with the properties from which admission, routing and locking follow.
 
+use crate::counter::{COUNTER_BYTES_MAX, DeclineReason};
 use crate::step::EncodedStep;
+use crate::structure::EncodedStructureUpdate;
 use crate::tree::{EncodedTreeCommand, EncodedTreeQuery};
 use bincode::{BorrowDecode, Encode};
 use proto::{
@@ -47,6 +49,8 @@ pub enum KeyWrite<'a> {
     Append(&'a [u8]),
     /// Removes the key: [`Reply::Deleted`], or `not_found`.
     Delete,
+    /// Adds to the integer that the value holds, and an absent key counts as 0: [`Reply::Counted`] or [`Reply::Declined`].
+    Add(i64),
 }
 
 impl KeyWrite<'_> {
@@ -57,6 +61,7 @@ impl KeyWrite<'_> {
         match self {
             Self::Put(value) => Some(ValueLengthChange::To(value.len())),
             Self::Append(value) => Some(ValueLengthChange::By(value.len())),
+            Self::Add(_) => Some(ValueLengthChange::To(COUNTER_BYTES_MAX)),
             Self::Delete => None,
         }
     }
@@ -65,7 +70,7 @@ impl KeyWrite<'_> {
     #[inline]
     pub fn keeps_expiry(self) -> bool {
         match self {
-            Self::Append(_) => true,
+            Self::Append(_) | Self::Add(_) => true,
             Self::Put(_) | Self::Delete => false,
         }
     }
@@ -76,6 +81,7 @@ impl KeyWrite<'_> {
             Self::Put(_) => "put",
             Self::Append(_) => "append to",
             Self::Delete => "delete",
+            Self::Add(_) => "add to",
         }
     }
 
@@ -83,6 +89,7 @@ impl KeyWrite<'_> {
     fn payload_bytes(self) -> usize {
         match self {
             Self::Put(value) | Self::Append(value) => value.len(),
+            Self::Add(_) => size_of::<i64>(),
             Self::Delete => 0,
         }
     }
@@ -91,6 +98,7 @@ impl KeyWrite<'_> {
     fn level(self) -> FormatLevel {
         match self {
             Self::Put(_) | Self::Append(_) | Self::Delete => FormatLevel::FIRST,
+            Self::Add(_) => FormatLevel::TYPED_WRITES,
         }
     }
 }
@@ -165,6 +173,8 @@ pub enum Operation<'a> {
     TreeQuery(EncodedTreeQuery<'a>),
     /// Changes a tree.
     TreeCommand(EncodedTreeCommand<'a>),
+    /// Changes a Redis key's head and items: [`Reply::Counted`] or [`Reply::Declined`].
+    UpdateStructure(EncodedStructureUpdate<'a>),
     /// Runs a step of a transaction.
     Transact {
         /// A key of the shard.
@@ -231,6 +241,7 @@ impl<'a> Operation<'a> {
             | Self::Last { prefix: key, .. }
             | Self::TreeQuery(EncodedTreeQuery { root: key, .. })
             | Self::TreeCommand(EncodedTreeCommand { root: key, .. })
+            | Self::UpdateStructure(EncodedStructureUpdate { key, .. })
             | Self::Transact { key, .. }
             | Self::Conclude { key, .. }
             | Self::Lease { key, .. }
@@ -249,6 +260,7 @@ impl<'a> Operation<'a> {
             | Self::Last { .. }
             | Self::TreeQuery(_)
             | Self::TreeCommand(_)
+            | Self::UpdateStructure(_)
             | Self::Transact { .. }
             | Self::Conclude { .. }
             | Self::Lease { .. }
@@ -271,6 +283,7 @@ impl<'a> Operation<'a> {
             Self::Last { prefix, before, .. } => prefix.len() + before.map_or(0, <[u8]>::len),
             Self::TreeQuery(query) => query.root.len() + query.bytes.len(),
             Self::TreeCommand(command) => command.root.len() + command.bytes.len(),
+            Self::UpdateStructure(update) => update.key.len() + update.bytes.len(),
             Self::Transact { key, step, .. } => key.len() + step.0.len(),
         }
     }
@@ -289,6 +302,7 @@ impl<'a> Operation<'a> {
                 FormatLevel::SPACES
             }
             Self::TreeQuery(_) | Self::TreeCommand(_) => FormatLevel::TREES,
+            Self::UpdateStructure(_) => FormatLevel::TYPED_WRITES,
             Self::Transact { step, .. } => step.level(),
         }
     }
@@ -300,6 +314,7 @@ impl<'a> Operation<'a> {
             Self::ReadKey { .. } | Self::Scan { .. } | Self::Last { .. } | Self::TreeQuery(_) => true,
             Self::WriteKey { .. }
             | Self::TreeCommand(_)
+            | Self::UpdateStructure(_)
             | Self::Transact { .. }
             | Self::Conclude { .. }
             | Self::Lease { .. }
@@ -313,6 +328,7 @@ impl<'a> Operation<'a> {
         match *self {
             Self::WriteKey { write, .. } => write.growth().is_some(),
             Self::TreeCommand(command) => command.adds_data,
+            Self::UpdateStructure(_) => true,
             Self::Transact { adds_data, .. } => adds_data,
             Self::Lease { word, .. } => matches!(word, LeaseCommand::Grant { .. }),
             Self::ReadKey { .. }
@@ -334,6 +350,7 @@ impl<'a> Operation<'a> {
             | Self::Last { .. }
             | Self::TreeQuery(_)
             | Self::TreeCommand(_)
+            | Self::UpdateStructure(_)
             | Self::Transact { .. }
             | Self::Conclude { .. }
             | Self::Lease { .. }
@@ -347,6 +364,7 @@ impl<'a> Operation<'a> {
         match self {
             Self::WriteKey { .. }
             | Self::TreeCommand(_)
+            | Self::UpdateStructure(_)
             | Self::Transact { .. }
             | Self::Conclude { .. }
             | Self::Expire { .. } => true,
@@ -369,6 +387,7 @@ impl<'a> Operation<'a> {
             | Self::Expire { .. } => true,
             Self::ReadKey { .. }
             | Self::WriteKey { .. }
+            | Self::UpdateStructure(_)
             | Self::Scan { .. }
             | Self::Last { .. }
             | Self::TreeQuery(_) => false,
@@ -442,6 +461,17 @@ pub enum Reply<'a> {
     },
     /// `Lifetime`: when the key expires.
     Lifetime(KeyLifetime),
+    /// `Add` and `UpdateStructure`: done.
+    Counted {
+        /// The counter's new value, or the update's result.
+        value: i64,
+        /// The key's version after the write; 1 where the write created it.
+        version: Version,
+        /// The shard's revision after the write.
+        revision: Revision,
+    },
+    /// `Add` and `UpdateStructure`: the write has had no effect. It is no error, because only the state machine can give this reply.
+    Declined(DeclineReason),
 }
 
 impl Reply<'_> {
@@ -460,7 +490,9 @@ impl Reply<'_> {
             | Self::Transaction { .. }
             | Self::Lease { .. }
             | Self::Released { .. }
-            | Self::Lifetime(_) => 0,
+            | Self::Lifetime(_)
+            | Self::Counted { .. }
+            | Self::Declined(_) => 0,
         }
     }
 }

@@ -20,6 +20,8 @@ impl<'a> Operation<'a> {
             Self::Scan { prefix, .. } | Self::Last { prefix, .. } => on_prefix(Right::Read, prefix, None),
             Self::TreeQuery(query) => on_prefix(Right::Read, query.root, None),
             Self::TreeCommand(command) => on_prefix(Right::Write, command.root, Some("change")),
+            // Only the Redis engine sends it, from within a node.
+            Self::UpdateStructure(_) => RequiredPermission::Internal,
             Self::Lease { word: LeaseCommand::KeepAlive(lease), .. } => {
                 RequiredPermission::Lease(lease, LeaseAccessKind::Use)
             }

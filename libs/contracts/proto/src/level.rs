@@ -129,6 +129,9 @@ impl FormatLevel {
     /// The tree commands that put earlier contents back while the tree serves.
     pub const TREE_RESTORES: Self = Self(5);
 
+    /// Counters, updates of Redis keys that the state machine evaluates, and the pinned heads that those read.
+    pub const TYPED_WRITES: Self = Self(5);
+
     /// The highest that this build reads.
     pub const LATEST: Self = Self::FILE_IDS;
 }

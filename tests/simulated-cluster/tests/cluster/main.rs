@@ -7,6 +7,7 @@
 mod admin;
 mod answers;
 mod clerk;
+mod counters;
 mod cut_off;
 mod disks;
 mod fleet;

@@ -1,12 +1,17 @@
 //! What the clients of a node's services send by HTTP, and what they do not.
 
-use client::{Client, Code, Config, Error, Request, Response, Transport, TransportError, WatchTarget};
-use futures_util::future::BoxFuture;
+use client::{
+    Client, Code, Config, Error, FailureOutcome, Request, Response, Transport, TransportError, WatchTarget,
+    WritePrecondition,
+};
+use futures_util::future::{BoxFuture, join, join_all};
 use in_process::InProcessTransport;
 use proto::{FormatLevel, NodeId};
 use raftstore::{SimulatedClock, SimulatedNetwork};
 use simulated_cluster::{ClusterConfig, SimulatedCluster, host, http_address};
 use simulated_http::Http;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -165,4 +170,42 @@ async fn a_cut_off_service_fails_over() {
     let changes = timeout(MINUTE, changes).await.expect("the watch has left its node");
     assert_eq!(changes.unwrap().unwrap().changes[0].key, "k");
     lease.keep_alive().await.unwrap();
+}
+
+/// While the nodes are cut off in turn, each addition that succeeds gets a sum of its own, and none is lost or counted twice.
+#[tokio::test(start_paused = true)]
+async fn additions_count_once_under_partitions() {
+    let (nodes, cluster) = start_cluster().await;
+    let (sums, unknown, is_over) = (RefCell::new(BTreeSet::new()), Cell::new(0), Cell::new(false));
+    let count = async |client: &Client| {
+        while !is_over.get() {
+            let floor = sums.borrow().last().copied().unwrap_or(0);
+            match client.increment("n", 1).await {
+                Ok(counted) => assert!(counted.value > floor && sums.borrow_mut().insert(counted.value)),
+                Err(error) => {
+                    unknown.update(|count| count + usize::from(error.outcome() == FailureOutcome::Unknown))
+                }
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let faults = async {
+        for node in [1, 2, 3, 1, 2, 3] {
+            cluster.deafen(node);
+            sleep(Duration::from_secs(4)).await;
+            cluster.heal();
+            sleep(Duration::from_secs(2)).await;
+        }
+        is_over.set(true);
+    };
+    join(faults, join_all(nodes.iter().map(|node| count(&node.client)))).await;
+    let (client, acknowledged) = (&nodes[0].client, sums.borrow().len());
+    let total = client.increment("n", 0).await.unwrap().value as usize;
+    assert!(
+        acknowledged > 100 && (acknowledged..=acknowledged + unknown.get()).contains(&total),
+        "{total} for {acknowledged}"
+    );
+    assert_eq!(code_of(client.increment("n", i64::MAX).await), Code::BadRequest);
+    let absent = client.increment_if("n", 1, WritePrecondition::Absent).await;
+    assert!(matches!(absent, Err(Error::VersionMismatch { .. })), "{absent:?}");
 }

@@ -69,6 +69,7 @@ async fn keyed_writes(cluster: &Cluster, client: &Client) -> Vec<(Message, u16)>
         (keyed("a", &format!("POST /v1/kv/once/b?lease={held}"), "v"), 201),
         (with(keyed("a", "POST /v1/kv/once/c", "v"), "if-match", r#""0", "7""#), 201),
         (with(keyed("b", "DELETE /v1/kv/old/read", ""), "if-lease", &held.to_string()), 204),
+        (keyed("a", "POST /v1/counters/once/n?by=5", ""), 201),
         (keyed("a", "POST /v1/leases?ttl=3000000", ""), 200),
         (keyed("a", &format!("DELETE /v1/leases/{revoked}"), ""), 200),
         (keyed("a", "DELETE /v1/sequences/jobs/", ""), 204),
@@ -93,7 +94,7 @@ async fn keyed_writes_take_effect_once() {
         assert!(replies.len() == 1 && replies[0].0 == status, "{message:?}: {replies:?}");
         answered.push((message, replies.remove(0)));
     }
-    assert_eq!(versions(&client, "once/").await, [Version(1); 5]);
+    assert_eq!(versions(&client, "once/").await, [Version(1); 6]);
     assert_eq!(client.delete_prefix("jobs/").await, Ok(9));
     for key in ["old/read", "old/gate"] {
         client.put(key, "after").await.unwrap();
@@ -116,13 +117,14 @@ async fn keyed_writes_take_effect_once() {
         keyed("a", "PUT /v1/kv/old/read?ttl=5", "before"),
         keyed("a", "PUT /v1/kv/old/read", "before"),
         keyed("0", "POST /v1/sequences/jobs/", "other"),
+        keyed("a", "POST /v1/counters/once/n?by=6", ""),
         keyed("a", "POST /v1/leases?ttl=5", ""),
         keyed("a", "DELETE /v1/kv?prefix=once/", ""),
         keyed("a", "POST /v1/spaces", r#"{"name":"other"}"#),
     ] {
         assert_eq!(send(&cluster, 1, &other).await.0, 422, "{other:?}");
     }
-    assert_eq!(versions(&client, "").await, [Version(1); 7]);
+    assert_eq!(versions(&client, "").await, [Version(1); 8]);
     assert_eq!(client.put_next("jobs/", "v").await.unwrap().number, 20);
 }
 
