@@ -17,7 +17,7 @@ use batches::{BatchMembership, BatchScheduler, FinishedBatch};
 use parking_lot::Mutex;
 use ready_queue::ReadyQueue;
 use service_host::BudgetHolder;
-use service_keyspace::{ReplyMemory, ValidatedCommand};
+use service_keyspace::{ReplyMemory, SharedCommandOutcome, ValidatedCommand};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::io;
@@ -203,11 +203,12 @@ impl EventLoop {
         *batch = Some(self.batches.add_commands(key, index, &mut self.taken_commands));
     }
 
-    /// Sends each connection its replies, or hands it back with its commands.
-    fn finish_batch(&mut self, batch: FinishedBatch) {
+    /// Sends each connection its replies, retries its write, or hands it back with its commands.
+    fn finish_batch(&mut self, mut batch: FinishedBatch) {
         let (mut start, times) = (0, batch.began..Instant::now());
         for (index, count) in batch.slots {
-            let (commands, replies) = (&batch.commands[start..][..count], &batch.replies[start..][..count]);
+            let (commands, outcomes) =
+                (&batch.commands[start..][..count], &mut batch.outcomes[start..][..count]);
             start += count;
             let Slot { waker, member, batch: membership } = &mut self.slots[index];
             *membership = None;
@@ -215,10 +216,16 @@ impl EventLoop {
                 self.free_slots.push(index);
                 continue;
             };
+            if let [outcome @ SharedCommandOutcome::Unsettled(_)] = outcomes {
+                let write =
+                    (commands[0].clone(), std::mem::replace(outcome, SharedCommandOutcome::NotExecuted));
+                *membership = Some(self.batches.settle((batch.key, batch.began), index, write));
+                continue;
+            }
             let connection = &mut *member.connection;
             if !connection.session.write_shared_replies(
                 (batch.key, commands),
-                replies,
+                outcomes,
                 &times,
                 &mut connection.out,
             ) {

@@ -102,6 +102,7 @@ fn stats(node: &RedisNodeState, viewer: Option<u16>, dataset: Option<&DatasetSta
         ("total_connections_received", node.clients.accepted_count().to_string()),
         ("total_commands_processed", node.clients.commands.load(Relaxed).to_string()),
         ("event_loop_commands_processed", node.event_loop_commands.load(Relaxed).to_string()),
+        ("typed_writes_processed", node.engine.typed_write_count().to_string()),
         ("instantaneous_ops_per_sec", node.command_rate.history(Instant::now())[0].to_string()),
         ("evicted_keys", node.engine.evicted_keys().to_string()),
     ];

@@ -4,12 +4,13 @@
 //! and reach the lane as one unit.
 
 use crate::session::BATCH_COMMANDS_MAX;
-use futures_util::future::{AbortHandle, BoxFuture, abortable};
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use service_host::Host;
-use service_keyspace::resp::Reply;
-use service_keyspace::{CommandEngine, PipelineBatchTally, SharedBatchKey, ValidatedCommand};
+use service_keyspace::{
+    CommandEngine, PipelineBatchTally, SharedBatchKey, SharedCommandOutcome, ValidatedCommand,
+};
 use std::collections::BTreeMap;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -47,25 +48,19 @@ pub(super) struct FinishedBatch {
     pub(super) commands: Arc<[ValidatedCommand]>,
     /// Each slot with the number of its commands, in their order.
     pub(super) slots: Vec<(usize, usize)>,
-    pub(super) replies: Vec<Option<Reply>>,
+    pub(super) outcomes: Vec<SharedCommandOutcome>,
     pub(super) began: Instant,
     /// Whether no other connection had commands in flight when it began.
     pub(super) was_lone: bool,
 }
 
 /// A connection's place in a batch.
-pub(super) enum BatchMembership {
-    Put(AbortHandle),
-    Shared(Arc<AtomicBool>),
-}
+pub(super) struct BatchMembership(Arc<AtomicBool>);
 
 impl BatchMembership {
     /// Keeps the connection's writes from being sent from now on. The batch still finishes, perhaps without any reply.
     pub(super) fn withdraw(&self) {
-        match self {
-            Self::Put(put) => put.abort(),
-            Self::Shared(has_departed) => has_departed.store(true, Ordering::Relaxed),
-        }
+        self.0.store(true, Ordering::Release);
     }
 }
 
@@ -82,15 +77,12 @@ impl BatchScheduler {
         slot: usize,
         commands: &mut Vec<ValidatedCommand>,
     ) -> BatchMembership {
-        if key.is_put() {
-            return self.start_put(key, slot, commands.drain(..).collect());
-        }
         let exceeds_one_read = |batch: &OpenBatch| batch.commands.len() + commands.len() > BATCH_COMMANDS_MAX;
         if !key.is_write() && self.open.get(&key).is_some_and(exceeds_one_read) {
             self.start_batch(key);
         }
         let batch = self.open.entry(key).or_default();
-        let (membership, mut has_room) = (BatchMembership::Shared(batch.has_departed.clone()), true);
+        let (membership, mut has_room) = (BatchMembership(batch.has_departed.clone()), true);
         batch.slots.push((slot, commands.len()));
         for command in commands.drain(..) {
             has_room = batch.size.add_and_check_fit(&command.words);
@@ -99,6 +91,29 @@ impl BatchScheduler {
         if !has_room {
             self.start_batch(key);
         }
+        membership
+    }
+
+    /// Retries the unsettled write of the connection in `slot` as a batch of its own, which began with the last one.
+    pub(super) fn settle(
+        &mut self,
+        (key, began): (SharedBatchKey, Instant),
+        slot: usize,
+        (command, outcome): (ValidatedCommand, SharedCommandOutcome),
+    ) -> BatchMembership {
+        let membership = BatchMembership(Arc::default());
+        let has_departed = Some(membership.0.clone());
+        self.running.push(Box::pin(async move {
+            let outcomes = vec![outcome.settle(&command, has_departed).await.into()];
+            FinishedBatch {
+                key,
+                commands: [command].into(),
+                slots: vec![(slot, 1)],
+                outcomes,
+                began,
+                was_lone: false,
+            }
+        }));
         membership
     }
 
@@ -136,45 +151,16 @@ impl BatchScheduler {
 
     fn start_batch(&mut self, key: SharedBatchKey) {
         let Some(OpenBatch { commands, slots, has_departed, .. }) = self.open.remove(&key) else { return };
-        let (mut batch, host, engine) =
-            (self.begin(key, commands.into(), slots), self.host.clone(), self.engine.clone());
-        if key.is_write() {
-            self.holds.insert(key, batch.began + HOLD_TIME_MAX);
-        }
-        self.running.push(Box::pin(async move {
-            let executed = pin!(engine.execute_shared_batch(key, batch.commands.clone(), Some(has_departed)));
-            batch.replies = host.traced(batch.commands[0].spec.name, executed).await;
-            batch
-        }));
-    }
-
-    fn start_put(
-        &mut self,
-        key: SharedBatchKey,
-        slot: usize,
-        set: Arc<[ValidatedCommand]>,
-    ) -> BatchMembership {
-        let (mut batch, host, engine) =
-            (self.begin(key, set.clone(), vec![(slot, 1)]), self.host.clone(), self.engine.clone());
-        let (put, handle) = abortable(async move {
-            let name = set[0].spec.name;
-            host.traced(name, pin!(engine.execute_shared_batch(key, set, None))).await
-        });
-        self.running.push(Box::pin(put.map(move |replies| {
-            batch.replies = replies.unwrap_or_else(|_| vec![None]);
-            batch
-        })));
-        BatchMembership::Put(handle)
-    }
-
-    /// A batch that begins now, still without its replies.
-    fn begin(
-        &self,
-        key: SharedBatchKey,
-        commands: Arc<[ValidatedCommand]>,
-        slots: Vec<(usize, usize)>,
-    ) -> FinishedBatch {
         let was_lone = slots.len() == 1 && self.running.is_empty() && self.open.is_empty();
-        FinishedBatch { key, commands, slots, replies: Vec::new(), began: Instant::now(), was_lone }
+        let (commands, began) = (Arc::<[_]>::from(commands), Instant::now());
+        if key.is_write() {
+            self.holds.insert(key, began + HOLD_TIME_MAX);
+        }
+        let (host, engine) = (self.host.clone(), self.engine.clone());
+        self.running.push(Box::pin(async move {
+            let executed = engine.execute_shared_batch(key, (commands.clone(), slots.len()), has_departed);
+            let outcomes = host.traced(commands[0].spec.name, pin!(executed)).await;
+            FinishedBatch { key, commands, slots, outcomes, began, was_lone }
+        }));
     }
 }

@@ -6,7 +6,7 @@ use crate::slow_log::CommandExcerpt;
 use bytes::Bytes;
 use service_bus_engine::BufferMemory;
 use service_keyspace::resp::Reply;
-use service_keyspace::{PipelineBatchTally, SharedBatchKey, ValidatedCommand};
+use service_keyspace::{PipelineBatchTally, SharedBatchKey, SharedCommandOutcome, ValidatedCommand};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
@@ -64,17 +64,17 @@ impl RedisSession {
     pub(crate) fn write_shared_replies(
         &mut self,
         (key, commands): (SharedBatchKey, &[ValidatedCommand]),
-        replies: &[Option<Reply>],
+        outcomes: &[SharedCommandOutcome],
         times: &Range<Instant>,
         out: &mut Vec<u8>,
     ) -> bool {
-        let bytes: Option<usize> =
-            replies.iter().map(|reply| reply.as_ref().map(Reply::approximate_bytes)).sum();
+        let replies = || outcomes.iter().map(SharedCommandOutcome::reply);
+        let bytes: Option<usize> = replies().map(|reply| reply.map(Reply::approximate_bytes)).sum();
         if !bytes.is_some_and(|bytes| key.is_write() || bytes <= BufferMemory::FREE_BYTES) {
             return false;
         }
         let (first, latency) = (&commands[0], times.end - times.start);
-        for (command, reply) in commands.iter().zip(replies.iter().flatten()) {
+        for (command, reply) in commands.iter().zip(replies().flatten()) {
             let start = out.len();
             self.write_reply(reply, out);
             self.record_reply(command.spec.name, &out[start..], Some(latency));

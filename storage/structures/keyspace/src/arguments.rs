@@ -4,9 +4,8 @@ use crate::error::CommandError;
 
 /// Parses an integer argument, which must be in canonical form.
 pub fn parse_integer(text: &[u8]) -> Result<i64, CommandError> {
-    let number = std::str::from_utf8(text).ok().and_then(|text| text.parse::<i64>().ok());
-    let number = number.filter(|number| number.to_string().as_bytes() == text);
-    number.ok_or(CommandError::Rejected("ERR value is not an integer or out of range".into()))
+    operations::parse_counter(text)
+        .ok_or(CommandError::Rejected("ERR value is not an integer or out of range".into()))
 }
 
 /// Parses a floating-point argument, which may be infinity.

@@ -141,6 +141,12 @@ impl CommandEngine {
         self.store.maintenance_clients(host)
     }
 
+    /// How many of this node's commands the state machine has evaluated itself, without a transaction.
+    #[doc(hidden)]
+    pub fn typed_write_count(&self) -> u64 {
+        self.monitor.typed_writes.load(Ordering::Relaxed)
+    }
+
     /// The task that executes writes. It survives pauses because its callers wait for the outcome of a transaction in
     /// flight; the lane itself discards what it computed before a pause.
     pub(crate) fn writer_task(self: &Arc<Self>) -> Task {
@@ -235,6 +241,13 @@ impl CommandEngine {
                     }
                     return Ok(replies);
                 }
+                Ok(LaneOutcome::Sent(sent)) => {
+                    let (commands, mut outcomes) = *sent;
+                    match outcomes.remove(0).settle(&commands.requests[0], has_departed.clone()).await {
+                        Some(reply) => return Ok(Some(vec![reply])),
+                        None => (commands, None),
+                    }
+                }
                 Err(_) => {
                     let reply = match has_departed.is_some_and(|flag| flag.load(Ordering::Relaxed)) {
                         true => NOT_EXECUTED,
@@ -294,16 +307,22 @@ impl CommandEngine {
 
     /// Sets a key to a string, replacing any value.
     pub(crate) async fn set_string(&self, db: u16, key: &[u8], text: &Bytes) -> Reply {
-        let head = KeyHeadRecord { expires_at_ms: 0, value: StringOrCollection::Text(text.clone()) };
-        let (keys, place, head) = (self.store.database_client(db), encode_head_key(key), head.encode());
-        if self.monitor.settings.get().policy(db).tracks_usage() {
-            self.monitor.record_use(db, &place);
-        }
+        let (keys, (place, head)) = (self.store.database_client(db), self.string_record(db, key, text));
         match self.write_evicting(db, StoredSize::of_record(&place, &head), || keys.put(&place, &head)).await
         {
             Ok(_) => Reply::OK,
             Err(error) => cluster_error_reply(&error),
         }
+    }
+
+    /// The store key and the head for a plain `SET`, which counts as a use of the key from now on.
+    fn string_record(&self, db: u16, key: &[u8], text: &Bytes) -> (Vec<u8>, Bytes) {
+        let head = KeyHeadRecord { expires_at_ms: 0, value: StringOrCollection::Text(text.clone()) };
+        let place = encode_head_key(key);
+        if self.monitor.settings.get().policy(db).tracks_usage() {
+            self.monitor.record_use(db, &place);
+        }
+        (place, head.encode())
     }
 
     /// Executes a read-only command.

@@ -5,11 +5,14 @@
 //! [order](crate::hashes::field_order).
 //!
 //! The head of a long key begins with `k`, four bytes of length and the key, before all that.
+//! From format level 5 on, that of any other list or hash begins with [`PINNED_MARK`] instead. It then stays in memory, where the state
+//! machine can read it for a [typed write](crate::typed_write).
 
 use crate::hashes::field_order::{FIELD_ORDER_MARK, FieldOrder};
 use crate::key_layout::{decode_head_key, is_redis_head};
 use bytes::Bytes;
 use client::ClusterTime;
+use operations::structure::PINNED_MARK;
 
 /// The kinds of collections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +68,11 @@ pub(crate) struct CollectionMeta {
     /// Type-specific fields.
     pub(crate) extra: Vec<u64>,
     pub(crate) field_order: Option<FieldOrder>,
+}
+
+/// Newer ids sort first, and an older collection's leftovers cannot be mistaken for a new one's items.
+pub(crate) fn new_collection_id(time: ClusterTime) -> u64 {
+    u64::MAX - ((time.latest_ms() << 20) | u64::from(rand::random::<u32>() >> 12))
 }
 
 /// The section of a list's items.
@@ -124,6 +132,10 @@ impl KeyHeadRecord {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
+        self.encode_after(&[])
+    }
+
+    fn encode_after(&self, prefix: &[u8]) -> Bytes {
         let letter = match &self.value {
             StringOrCollection::Text(_) => b's',
             StringOrCollection::Collection(many) => {
@@ -134,7 +146,9 @@ impl KeyHeadRecord {
             StringOrCollection::Text(text) => text.len(),
             StringOrCollection::Collection(many) => 8 * (2 + many.extra.len()),
         };
-        let mut bytes = Vec::with_capacity(1 + 8 * usize::from(self.expires_at_ms != 0) + value_bytes);
+        let mut bytes =
+            Vec::with_capacity(prefix.len() + 1 + 8 * usize::from(self.expires_at_ms != 0) + value_bytes);
+        bytes.extend_from_slice(prefix);
         bytes.push(if self.expires_at_ms == 0 { letter } else { letter.to_ascii_uppercase() });
         if self.expires_at_ms != 0 {
             bytes.extend_from_slice(&self.expires_at_ms.to_be_bytes());
@@ -156,22 +170,31 @@ impl KeyHeadRecord {
     /// Encodes the head of a key that may be [long](crate::key_layout::KeyLayout).
     pub(crate) fn encode_with_key(&self, long_key: Option<&[u8]>) -> Bytes {
         match long_key {
-            Some(key) => [&[LONG_KEY_LETTER][..], &(key.len() as u32).to_be_bytes(), key, &self.encode()]
-                .concat()
-                .into(),
+            Some(key) => {
+                self.encode_after(&[&[LONG_KEY_LETTER][..], &(key.len() as u32).to_be_bytes(), key].concat())
+            }
             None => self.encode(),
+        }
+    }
+
+    /// The same in a cluster that `has_typed_writes` or not.
+    pub(crate) fn encode_for_store(&self, long_key: Option<&[u8]>, has_typed_writes: bool) -> Bytes {
+        let takes_typed_writes = match &self.value {
+            StringOrCollection::Collection(many) => {
+                many.kind == CollectionType::List
+                    || (many.kind == CollectionType::Hash && many.extra.is_empty())
+            }
+            StringOrCollection::Text(_) => false,
+        };
+        match long_key {
+            None if has_typed_writes && takes_typed_writes => self.encode_after(&PINNED_MARK),
+            _ => self.encode_with_key(long_key),
         }
     }
 
     /// Decodes a head; `None` if the bytes are not one.
     pub(crate) fn decode(bytes: &Bytes) -> Option<Self> {
-        match split_long_key(bytes) {
-            Some((_, rest)) => Self::decode_without_key(&bytes.slice_ref(rest)),
-            None => Self::decode_without_key(bytes),
-        }
-    }
-
-    fn decode_without_key(bytes: &Bytes) -> Option<Self> {
+        let (head, bytes) = (bytes, from_letter(bytes));
         let letter = *bytes.first()?;
         let (until, from) = match letter.is_ascii_uppercase() {
             true => (u64::from_be_bytes(bytes.get(1..9)?.try_into().ok()?), 9),
@@ -179,7 +202,10 @@ impl KeyHeadRecord {
         };
         let letter = letter.to_ascii_lowercase();
         if letter == b's' {
-            return Some(Self { expires_at_ms: until, value: StringOrCollection::Text(bytes.slice(from..)) });
+            return Some(Self {
+                expires_at_ms: until,
+                value: StringOrCollection::Text(head.slice_ref(&bytes[from..])),
+            });
         }
         let (kind, ..) = LETTERS.iter().find(|(_, known, _)| *known == letter)?;
         let (numbers, []) = bytes[from..].as_chunks::<8>() else { return None };
@@ -195,12 +221,17 @@ impl KeyHeadRecord {
 
 /// Whether these bytes begin like the head of a hash, and have a first deadline. It is cheaper than decoding them.
 pub(crate) fn may_have_field_deadlines(head: &[u8]) -> bool {
-    let first_extra = match split_long_key(head).map_or(head, |(_, rest)| rest) {
+    let first_extra = match from_letter(head) {
         [b'h', numbers @ ..] => numbers.as_chunks().0.get(2),
         [b'H', numbers @ ..] => numbers.as_chunks().0.get(3),
         _ => None,
     };
     first_extra.is_some_and(|number| u64::from_be_bytes(*number) != FIELD_ORDER_MARK)
+}
+
+/// A head from the letter of its type on.
+pub(crate) fn from_letter(head: &[u8]) -> &[u8] {
+    head.strip_prefix(&PINNED_MARK).or_else(|| split_long_key(head).map(|(_, rest)| rest)).unwrap_or(head)
 }
 
 /// Splits the head of a long key into that key and the rest; `None` for any other head.
@@ -250,6 +281,13 @@ mod tests {
         let bytes = paged.encode_with_key(Some(b"key"));
         assert_eq!(&bytes[..], b"k\0\0\0\x03keyp\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03");
         assert_eq!(decode_head_record(b"000000{t}#", &bytes), Some((b"key".to_vec(), paged)));
+        let hash =
+            CollectionMeta { kind: CollectionType::Hash, id: 1, count: 2, extra: vec![], field_order: None };
+        let hash = KeyHeadRecord { expires_at_ms: 0, value: StringOrCollection::Collection(hash) };
+        let pinned = hash.encode_for_store(None, true);
+        assert_eq!(&pinned[..], b"\xf9\x8e\x27\xd1h\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02");
+        assert_eq!(hash.encode_for_store(None, false), pinned[4..]);
+        assert_eq!(KeyHeadRecord::decode(&pinned), Some(hash));
         for bad in [&b""[..], b"k\0\0\0\x09s", b"?abc", b"S123", b"h1234567", b"h12345678"] {
             assert_eq!(KeyHeadRecord::decode(&Bytes::from_static(bad)), None);
         }

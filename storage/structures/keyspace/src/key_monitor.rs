@@ -14,6 +14,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use service_host::Host;
 use std::fmt;
+use std::sync::atomic::AtomicU64;
 use tokio::sync::Notify;
 
 /// Publishes a payload on a channel.
@@ -26,6 +27,8 @@ pub(crate) struct KeyMonitor {
     pub(crate) timers: Mutex<ExpiryTimers>,
     /// Signals that another timer is the first.
     pub(crate) earlier_timer: Notify,
+    /// The commands that the state machine has executed as [typed writes](crate::typed_write).
+    pub(crate) typed_writes: AtomicU64,
     publisher: Publisher,
 }
 
@@ -36,6 +39,7 @@ impl KeyMonitor {
             usage: KeyUsageTable::new(host.memory().cache_bytes(USAGE_TABLE_BYTES_MAX)),
             timers: Mutex::new(ExpiryTimers::new(host.memory().cache_bytes(TIMER_BYTES_MAX))),
             earlier_timer: Notify::new(),
+            typed_writes: AtomicU64::new(0),
             publisher,
         }
     }

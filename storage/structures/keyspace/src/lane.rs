@@ -2,7 +2,7 @@
 //!
 //! A lane [evaluates](evaluation) units against what it has read, and [commits](commit) their changes on condition that the
 //! heads are unchanged. After a conflict with another lane it retries, and eventually [reserves](crate::reservation) the
-//! keys. A busy lane reads [speculatively](speculation).
+//! keys. A busy lane reads [speculatively](speculation), or not at all if the state machine can [evaluate the batch](typed_batch).
 //!
 //! A lane never waits long for the store, because one unit's keys must not hold up the others. It returns the units to their
 //! callers, which [probe](crate::outage).
@@ -15,6 +15,7 @@ mod growth;
 mod prewrite;
 mod speculation;
 mod stamp;
+mod typed_batch;
 
 pub(crate) use context::LaneContext;
 pub(crate) use evaluation::LaneExecutionMode;
@@ -25,6 +26,7 @@ use crate::quota::is_quota_refusal;
 use crate::read_cache::{ReadCache, StoreKey};
 use crate::reply::Reply;
 use crate::reservation::{HeldKeyReservations, find_reserved_heads};
+use crate::shared_outcome::SharedCommandOutcome;
 use crate::size::{CommitSizeVerdict, TAG_BYTES_MAX, TOO_LARGE, total_bytes, transaction_memory};
 use crate::store::{KeyReadMode, RedisStore, cluster_error_reply};
 use crate::unit::AtomicWriteRequest;
@@ -40,6 +42,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
+use typed_batch::{TypedBatch, TypedOutcomes};
 
 /// The backoff step after a conflict, multiplied by a random number up to the conflict count.
 const CONFLICT_BACKOFF: Duration = Duration::from_micros(300);
@@ -52,6 +55,10 @@ const BATCH_CONFLICTS_BEFORE_RESERVING: u32 = 16;
 
 /// So does a batch whose attempts have taken this long: on a slow link it would lose every race against a node that is nearer.
 const CONFLICT_TIME_BEFORE_RESERVING: Duration = Duration::from_millis(250);
+
+/// For this long after that, so does any batch after its first conflict. Typed writes at another node never lose a race, so further
+/// attempts would fail alike.
+const EARLY_RESERVING_TIME: Duration = Duration::from_secs(1);
 
 /// Up to this many heads are all reserved; beyond that, only those that have changed.
 const RESERVE_ALL_HEADS_MAX: usize = 64;
@@ -80,6 +87,10 @@ pub(crate) struct WriteLaneExecutor {
     only_group: Option<GroupId>,
     reservations: HeldKeyReservations,
     speculation: SpeculationPolicy,
+    /// Typed writes are a guess too: that the state machine will not decline them.
+    typed_writes: SpeculationPolicy,
+    /// When a batch has last lost so many races that it reserved its keys.
+    starved_at: Option<Instant>,
 }
 
 /// The state carried between attempts at the same units.
@@ -89,11 +100,15 @@ struct RetryState {
     recomputes: u32,
     /// The collections to rewrite, because their changes exceed one transaction.
     rewrites: BTreeSet<StoreKey>,
+    /// The units are not sent as typed writes again before they have had this many conflicts.
+    conflicts_before_typed: u32,
 }
 
 /// The result of one attempt.
 enum BatchAttemptOutcome {
     Committed(Box<UncommittedBatch>),
+    /// The units were sent as typed writes, with an outcome for each command.
+    Typed(Vec<SharedCommandOutcome>),
     /// The units at these indexes, in ascending order, change heads that another lane has reserved.
     Reserved(Vec<(usize, StoreKey)>),
     /// The units have had too many conflicts.
@@ -109,7 +124,13 @@ enum BatchAttemptOutcome {
 
 impl RetryState {
     fn new() -> Self {
-        Self { begun: Instant::now(), conflicts: 0, recomputes: 0, rewrites: BTreeSet::new() }
+        Self {
+            begun: Instant::now(),
+            conflicts: 0,
+            recomputes: 0,
+            rewrites: BTreeSet::new(),
+            conflicts_before_typed: 0,
+        }
     }
 }
 
@@ -120,7 +141,8 @@ impl WriteLaneExecutor {
         only_group: Option<GroupId>,
     ) -> Self {
         let reservations = HeldKeyReservations::new(context.store.clone());
-        Self { context, schedule, only_group, reservations, speculation: SpeculationPolicy::default() }
+        let (speculation, typed_writes) = Default::default();
+        Self { context, schedule, only_group, reservations, speculation, typed_writes, starved_at: None }
     }
 
     /// Executes units, batching as many as fit into one transaction, and returns those that it did not execute. `known` was
@@ -158,6 +180,11 @@ impl WriteLaneExecutor {
             match outcome {
                 Ok(BatchAttemptOutcome::Committed(tried)) => {
                     self.complete_batch(*tried, units.drain(..count))
+                }
+                Ok(BatchAttemptOutcome::Typed(outcomes)) => {
+                    if !complete_typed_writes(units, count, outcomes) {
+                        continue;
+                    }
                 }
                 Ok(BatchAttemptOutcome::Again) => continue,
                 Ok(BatchAttemptOutcome::Reserved(waiting)) => {
@@ -235,6 +262,9 @@ impl WriteLaneExecutor {
         attempts: &mut RetryState,
         on_stall: &mut (dyn FnMut() + Send),
     ) -> Result<BatchAttemptOutcome, Error> {
+        if let Some(outcomes) = self.try_typed_writes(units, attempts, on_stall).await? {
+            return Ok(BatchAttemptOutcome::Typed(outcomes));
+        }
         // A script's time limit covers all its runs, so it gets none that may be wasted.
         let mut key_reads = match self.schedule {
             LaneExecutionMode::Isolated => KeyReadMode::Separate,
@@ -254,7 +284,8 @@ impl WriteLaneExecutor {
         let was_speculative = key_reads == KeyReadMode::Stale;
         match &outcome {
             Ok(BatchAttemptOutcome::Committed(_)) => {
-                self.speculation.record_commit(Instant::now(), was_speculative)
+                self.speculation.record_commit(Instant::now(), was_speculative);
+                self.typed_writes.record_commit(Instant::now(), false);
             }
             Ok(_) | Err(Error::Rejected { .. }) if was_speculative => {
                 self.speculation.record_miss();
@@ -263,6 +294,36 @@ impl WriteLaneExecutor {
             Ok(_) | Err(_) => {}
         }
         outcome
+    }
+
+    /// `None` if the units must be evaluated. A conflict shows that the group has a quorum, and that their transaction would have to
+    /// compete, perhaps with another node's typed writes.
+    async fn try_typed_writes(
+        &mut self,
+        units: &[AtomicWriteRequest],
+        attempts: &mut RetryState,
+        on_stall: &mut (dyn FnMut() + Send),
+    ) -> Result<Option<Vec<SharedCommandOutcome>>, Error> {
+        let is_possible = self.schedule == LaneExecutionMode::Batched
+            && attempts.conflicts >= attempts.conflicts_before_typed
+            && self.reservations.is_empty()
+            && !self.context.outage.is_suspected();
+        let batch = is_possible.then(|| TypedBatch::new(&self.context, units)).flatten();
+        let batch =
+            batch.filter(|_| attempts.conflicts > 0 || self.typed_writes.begin_attempt(Instant::now()));
+        let Some(batch) = batch else { return Ok(None) };
+        let Some(TypedOutcomes { outcomes, has_refusal, has_success }) = batch.execute(on_stall).await?
+        else {
+            return Ok(None);
+        };
+        attempts.conflicts_before_typed = if has_refusal { u32::MAX } else { attempts.conflicts + 1 };
+        if has_refusal {
+            self.typed_writes.record_miss();
+        } else if has_success {
+            self.typed_writes.record_commit(Instant::now(), true);
+            self.speculation.record_commit(Instant::now(), false);
+        }
+        Ok(Some(outcomes))
     }
 
     /// Leaves `key_reads` at `Stale` only if the outcome may depend on such reads.
@@ -377,8 +438,12 @@ impl WriteLaneExecutor {
         if attempts.conflicts >= conflicts_min && attempts.begun.elapsed() > CONFLICT_TIMEOUT {
             return Ok(BatchAttemptOutcome::Contended);
         }
-        let is_slow = attempts.begun.elapsed() >= CONFLICT_TIME_BEFORE_RESERVING;
-        if is_isolated || is_slow || attempts.conflicts >= BATCH_CONFLICTS_BEFORE_RESERVING {
+        if attempts.conflicts >= BATCH_CONFLICTS_BEFORE_RESERVING
+            || attempts.begun.elapsed() >= CONFLICT_TIME_BEFORE_RESERVING
+        {
+            self.starved_at = Some(Instant::now());
+        }
+        if is_isolated || self.starved_at.is_some_and(|at| at.elapsed() < EARLY_RESERVING_TIME) {
             let heads = &tried.effects.heads;
             let contended = match heads.len() {
                 ..=RESERVE_ALL_HEADS_MAX => heads.iter().cloned().collect(),
@@ -389,6 +454,25 @@ impl WriteLaneExecutor {
         sleep(CONFLICT_BACKOFF * rand::random_range(0..=attempts.conflicts)).await;
         Ok(BatchAttemptOutcome::Again)
     }
+}
+
+/// Hands the first `count` units their outcomes, and returns whether that is all of them. One that has had no effect at all stays.
+fn complete_typed_writes(
+    units: &mut VecDeque<AtomicWriteRequest>,
+    count: usize,
+    outcomes: Vec<SharedCommandOutcome>,
+) -> bool {
+    let (mut outcomes, mut unanswered) = (outcomes.into_iter(), Vec::new());
+    for unit in units.drain(..count) {
+        let own = Vec::from_iter(outcomes.by_ref().take(unit.commands.requests.len()));
+        match own.iter().all(|outcome| matches!(outcome, SharedCommandOutcome::NotExecuted)) {
+            true => unanswered.push(unit),
+            false => unit.send_outcomes(own),
+        }
+    }
+    let is_complete = unanswered.is_empty();
+    unanswered.into_iter().rev().for_each(|unit| units.push_front(unit));
+    is_complete
 }
 
 /// A shared unit is returned, since its other clients still wait.
@@ -402,13 +486,14 @@ fn remove_abandoned(units: &mut VecDeque<AtomicWriteRequest>) {
     }
 }
 
-/// Awaits a write of reservations, and calls `on_stall` if it takes so long that later units must not wait for it.
-async fn reporting_stall(write: impl Future<Output = ()>, on_stall: &mut (dyn FnMut() + Send)) {
+/// Awaits a write, and calls `on_stall` if it takes so long that later units must not wait for it.
+async fn reporting_stall<T>(write: impl Future<Output = T>, on_stall: &mut (dyn FnMut() + Send)) -> T {
     let mut write = pin!(write);
-    if timeout(STALL_TIME, &mut write).await.is_err() {
-        on_stall();
-        write.await;
+    if let Ok(output) = timeout(STALL_TIME, &mut write).await {
+        return output;
     }
+    on_stall();
+    write.await
 }
 
 #[cfg(test)]

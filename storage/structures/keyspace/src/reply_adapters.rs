@@ -128,8 +128,13 @@ impl CommandEngine {
         commands: Arc<[ValidatedCommand]>,
         has_departed: Option<Arc<AtomicBool>>,
     ) -> Vec<Option<BasicReply>> {
-        let replies = self.execute_shared_batch(key, commands, has_departed).await;
-        replies.into_iter().map(|reply| reply.map(BasicReply::from)).collect()
+        let has_departed = has_departed.unwrap_or_default();
+        let outcomes = self.execute_shared_batch(key, (commands.clone(), 1), has_departed.clone()).await;
+        let mut replies = Vec::with_capacity(outcomes.len());
+        for (command, outcome) in commands.iter().zip(outcomes) {
+            replies.push(outcome.settle(command, Some(has_departed.clone())).await.map(BasicReply::from));
+        }
+        replies
     }
 }
 

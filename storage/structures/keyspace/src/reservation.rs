@@ -1,7 +1,8 @@
 //! Reservations let a lane or a streamed reply finish slow work on keys that other lanes change constantly.
 //!
 //! A lane that keeps conflicting writes a reservation beside each contended head. Commits of other lanes are conditional on
-//! its absence, so their commands wait. A reservation only decides who goes first: every commit still checks the heads that
+//! its absence, and the state machine declines typed writes, so their commands wait.
+//! A reservation only decides who goes first: every commit still checks the heads that
 //! it has read, so a reservation that expires, is not written, or is ignored by an older node costs only an attempt.
 
 use crate::budget::MemoryCharge;
@@ -9,6 +10,7 @@ use crate::read_cache::{ReadRequest, ReadResult, StoreKey};
 use crate::store::RedisStore;
 use client::{Error, Transaction, WritePrecondition};
 use common::btree::CollectBTree;
+use operations::structure::RESERVATION_PREFIX as PREFIX;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -36,8 +38,6 @@ pub(crate) struct HeldKeyReservations {
 pub(crate) fn reservation_key(head: &StoreKey) -> Vec<u8> {
     [PREFIX, &head.1].concat()
 }
-
-const PREFIX: &[u8] = b"lane/reserved/";
 
 /// Those of `heads` that a lane has reserved.
 ///

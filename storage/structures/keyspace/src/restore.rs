@@ -6,7 +6,7 @@ mod later_items;
 use crate::field_deadlines::shift_field_deadlines;
 use crate::functions::catalog::CATALOG_KEY;
 use crate::head::{
-    KeyHeadRecord, STRING_PAGES, StringOrCollection, may_have_field_deadlines, split_long_key,
+    KeyHeadRecord, STRING_PAGES, StringOrCollection, from_letter, may_have_field_deadlines, split_long_key,
 };
 use crate::key_layout::{decode_head_key, is_redis_head, split_item_key};
 use crate::member_key::LONG_NAMES;
@@ -15,6 +15,7 @@ use crate::receipts::is_paged_receipt;
 use crate::settings::SETTINGS_SPACE_SUFFIX;
 use futures_util::future::BoxFuture;
 use later_items::RestoredItems;
+use operations::structure::is_pinned;
 use proto::{Error, FormatLevel, IntoError};
 use service_host::{RestoreGap, RestorePlan, RestoreTarget};
 
@@ -25,6 +26,7 @@ pub struct RedisRestorePlan {
     has_numbered_spaces: bool,
     needs_level_4: bool,
     has_paged_receipts: bool,
+    has_pinned_heads: bool,
     items: RestoredItems,
 }
 
@@ -36,6 +38,7 @@ impl RedisRestorePlan {
             has_numbered_spaces: true,
             needs_level_4: false,
             has_paged_receipts: false,
+            has_pinned_heads: false,
             items: RestoredItems::default(),
         }
     }
@@ -58,6 +61,7 @@ impl RestorePlan for RedisRestorePlan {
         if is_restored && self.covers(space) {
             self.items.add(space, key, value);
             self.has_paged_receipts |= is_paged_receipt(key);
+            self.has_pinned_heads |= is_pinned(value) && is_redis_head(key);
         }
         self.needs_level_4 |= is_restored
             && self.has_numbered_spaces
@@ -74,7 +78,9 @@ impl RestorePlan for RedisRestorePlan {
     }
 
     fn format_level(&self) -> FormatLevel {
-        if self.has_paged_receipts {
+        if self.has_pinned_heads {
+            FormatLevel::TYPED_WRITES
+        } else if self.has_paged_receipts {
             FormatLevel::PAGED_RECEIPTS
         } else if self.needs_level_4 {
             FormatLevel::LARGE_REDIS_DATA
@@ -104,14 +110,13 @@ impl RestorePlan for RedisRestorePlan {
         value: &mut Vec<u8>,
         gap: &RestoreGap,
     ) -> Result<(), Error> {
-        let (long_key, rest) = split_long_key(value).unzip();
-        if (rest.unwrap_or(value).first().is_some_and(u8::is_ascii_uppercase)
-            || may_have_field_deadlines(value))
+        let long_key = split_long_key(value).map(|(key, _)| key);
+        if (from_letter(value).first().is_some_and(u8::is_ascii_uppercase) || may_have_field_deadlines(value))
             && is_redis_head(key)
             && let Some(mut head) = KeyHeadRecord::decode(&value.clone().into())
         {
             shift_deadlines(&mut head, gap);
-            *value = head.encode_with_key(long_key).into();
+            *value = head.encode_for_store(long_key, is_pinned(value)).into();
         }
         Ok(())
     }

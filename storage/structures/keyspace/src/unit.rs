@@ -14,6 +14,7 @@ use crate::outage::STALL_TIME;
 use crate::quota::StoredSize;
 use crate::read_cache::StoreKey;
 use crate::reply::{REPLY_BYTES_MAX, Reply};
+use crate::shared_outcome::SharedCommandOutcome;
 use crate::size::TOO_LARGE;
 use crate::view::TxnView;
 use crate::watch_condition::WatchConditions;
@@ -68,6 +69,8 @@ pub struct AtomicCommandBatch {
     pub(crate) is_pipeline: bool,
     /// Whether it holds the commands of several clients. It is then returned at the first obstacle, which may be one client's.
     pub(crate) is_shared: bool,
+    /// Whether each of those clients has only one command in it.
+    pub(crate) has_lone_commands: bool,
     /// Covers its replies, and the work of a batch that it leads.
     pub(crate) meter: MemoryMeter,
     /// The hashes whose expired fields must be removed before the next attempt, by database and key.
@@ -93,6 +96,8 @@ pub(crate) struct AtomicWriteRequest {
 pub(crate) enum LaneOutcome {
     /// The replies, and the end of their [commit wait](crate::deadline::commit_wait_duration) if they have one.
     Answered(UnitReplies, Option<Instant>),
+    /// Its commands were sent as typed writes, with these outcomes. Unless the unit is shared, it has only one.
+    Sent(Box<(AtomicCommandBatch, Vec<SharedCommandOutcome>)>),
     /// The unit had no effect, and needs a probe, memory, another lane or the removal of an obstacle. An error says what has not answered its batch.
     Returned(Box<(AtomicCommandBatch, Option<Error>)>),
 }
@@ -117,6 +122,7 @@ impl AtomicCommandBatch {
             arrived_at: Instant::now(),
             is_pipeline: false,
             is_shared: false,
+            has_lone_commands: false,
             meter: MemoryMeter::for_write(),
             field_backlog: BTreeSet::new(),
             hides_expired: false,
@@ -130,9 +136,20 @@ impl AtomicCommandBatch {
         Self { is_pipeline: true, ..Self::new(requests, Vec::new()) }
     }
 
-    /// A unit of several clients' commands.
-    pub(crate) fn shared(requests: Arc<[ValidatedCommand]>) -> Self {
-        Self { is_pipeline: true, is_shared: true, ..Self::from_slice(requests, Vec::new()) }
+    /// A unit of the commands of this many clients.
+    pub(crate) fn shared(requests: Arc<[ValidatedCommand]>, clients: usize) -> Self {
+        let has_lone_commands = clients == requests.len();
+        Self {
+            is_pipeline: true,
+            is_shared: true,
+            has_lone_commands,
+            ..Self::from_slice(requests, Vec::new())
+        }
+    }
+
+    /// Whether its commands may take effect one by one, in any order.
+    pub(crate) fn is_unordered(&self) -> bool {
+        self.watched.is_empty() && (self.has_lone_commands || self.requests.len() == 1)
     }
 
     pub(crate) fn has_script(&self) -> bool {
@@ -171,6 +188,12 @@ impl AtomicWriteRequest {
     pub(crate) fn send_replies(self, replies: UnitReplies, not_before: Option<Instant>) {
         // The caller may have stopped waiting.
         drop(self.reply_sender.send(LaneOutcome::Answered(replies, not_before)));
+    }
+
+    /// Reports the outcomes of its typed writes.
+    pub(crate) fn send_outcomes(self, outcomes: Vec<SharedCommandOutcome>) {
+        // The caller may have stopped waiting.
+        drop(self.reply_sender.send(LaneOutcome::Sent(Box::new((self.commands, outcomes)))));
     }
 
     /// See [`LaneOutcome::Returned`].

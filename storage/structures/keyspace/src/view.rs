@@ -135,6 +135,8 @@ pub(crate) struct TxnView<'a> {
     pub(crate) has_large_layouts: bool,
     /// Whether all nodes read receipts in several records.
     pub(crate) has_paged_receipts: bool,
+    /// Whether all nodes read pinned heads.
+    pub(crate) has_typed_writes: bool,
     pub(crate) layout: KeyLayout,
     pub(crate) settings: KeyspaceSettings,
     event_log: EventLog,
@@ -190,6 +192,7 @@ impl<'a> TxnView<'a> {
             command_memory: known.memory.meter().new_charge(),
             has_large_layouts: true,
             has_paged_receipts: true,
+            has_typed_writes: true,
             layout: KeyLayout::default(),
             settings: KeyspaceSettings::default(),
             event_log: EventLog::default(),

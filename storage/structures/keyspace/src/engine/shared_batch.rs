@@ -1,13 +1,15 @@
-//! A shared batch: the simple commands of many connections, as one read or one unit.
+//! A shared batch: the simple commands of many connections, as one read, one call with puts, or one unit.
 //!
-//! It gets a single attempt, so that one client's key delays or fails no other client's command. A command that is not answered
-//! has had no effect, and its connection executes it alone.
+//! It gets a single attempt, so that one client's key delays or fails no other client's command. A connection whose command is not
+//! answered [goes on alone](SharedCommandOutcome).
 
 use super::{CommandEngine, STOPPING};
 use crate::events::EventClass;
 use crate::footprint::group_of_key;
 use crate::reply::Reply;
+use crate::shared_outcome::SharedCommandOutcome;
 use crate::unit::{AtomicCommandBatch, AtomicWriteRequest, LaneOutcome, ValidatedCommand};
+use client::SharedWrite;
 use proto::GroupId;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -18,7 +20,7 @@ use tokio::time::sleep_until;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SharedBatchKey {
     db: u16,
-    /// `None` for a put, and in a cluster of one group.
+    /// `None` in a cluster of one group.
     group: Option<GroupId>,
     kind: SharedBatchKind,
 }
@@ -28,7 +30,8 @@ pub struct SharedBatchKey {
 enum SharedBatchKind {
     Gets,
     Unit,
-    Put,
+    /// A single plain `SET` of each connection. They take effect in any order, and need no lane.
+    Puts,
 }
 
 impl SharedBatchKey {
@@ -37,9 +40,9 @@ impl SharedBatchKey {
         self.kind != SharedBatchKind::Gets
     }
 
-    /// Whether the batch must consist of one connection's single `SET`. That is a put, which the client batches and retries itself.
+    /// Whether each connection in the batch has a single `SET`, which is a put.
     pub fn is_put(self) -> bool {
-        self.kind == SharedBatchKind::Put
+        self.kind == SharedBatchKind::Puts
     }
 }
 
@@ -53,16 +56,15 @@ impl ValidatedCommand {
 impl CommandEngine {
     /// The key of the batch that one connection's commands can join; `None` unless they can all join the same.
     pub fn shared_batch_key(&self, commands: &[ValidatedCommand]) -> Option<SharedBatchKey> {
-        if let [set] = commands
-            && set.is_plain_set()
-            && self.may_bypass_lanes(set.db)
-        {
-            return Some(SharedBatchKey { db: set.db, group: None, kind: SharedBatchKind::Put });
-        }
+        let is_put = matches!(commands, [set] if set.is_plain_set() && self.may_bypass_lanes(set.db));
         let cluster = Some(self.store.cluster()).filter(|cluster| cluster.groups.len() > 1);
         let mut keys = commands.iter().map(|command| {
             let group = |cluster| group_of_key(cluster, &command.layout.head_key(&command.words[1]));
-            let kind = if command.is_read_only() { SharedBatchKind::Gets } else { SharedBatchKind::Unit };
+            let kind = match command.is_read_only() {
+                true => SharedBatchKind::Gets,
+                false if is_put => SharedBatchKind::Puts,
+                false => SharedBatchKind::Unit,
+            };
             command.is_shareable().then(|| SharedBatchKey {
                 db: command.db,
                 group: cluster.as_deref().map(group),
@@ -73,26 +75,42 @@ impl CommandEngine {
         first.filter(|_| keys.all(|key| key == first))
     }
 
-    /// Executes commands that have this [key](Self::shared_batch_key), writes in their order. `None` in place of a reply means that
-    /// the command has had no effect; writes are all answered, or none. They are not, if `has_departed` is set before their commit.
+    /// Executes the commands of this many `connections`, which have this [key](Self::shared_batch_key). A connection's writes take
+    /// effect in their order, and are all answered or none; only a single one can be unsettled. None is sent once `has_departed` is set.
     #[doc(hidden)]
     pub async fn execute_shared_batch(
         &self,
         key: SharedBatchKey,
-        commands: Arc<[ValidatedCommand]>,
-        has_departed: Option<Arc<AtomicBool>>,
-    ) -> Vec<Option<Reply>> {
+        (commands, connections): (Arc<[ValidatedCommand]>, usize),
+        has_departed: Arc<AtomicBool>,
+    ) -> Vec<SharedCommandOutcome> {
         let count = commands.len();
-        let replies = match (key.kind, &*commands) {
-            (SharedBatchKind::Put, [set]) => {
-                Some(vec![Some(self.set_string(set.db, &set.words[1], &set.words[2]).await)])
+        let outcomes = match key.kind {
+            SharedBatchKind::Gets => Box::pin(self.try_shared_gets(&commands)).await.map(to_outcomes),
+            SharedBatchKind::Puts if count == connections => {
+                Some(Box::pin(self.put_strings(key.db, &commands, has_departed)).await)
             }
-            (SharedBatchKind::Gets, gets) => Box::pin(self.try_shared_gets(gets)).await,
-            _ => Box::pin(self.try_shared_writes(commands, has_departed))
-                .await
-                .map(|replies| replies.into_iter().map(Some).collect()),
+            SharedBatchKind::Puts | SharedBatchKind::Unit => {
+                let unit = AtomicCommandBatch::shared(commands, connections);
+                Box::pin(self.try_shared_writes(unit, has_departed)).await
+            }
         };
-        replies.unwrap_or_else(|| vec![None; count])
+        outcomes.unwrap_or_else(|| to_outcomes(vec![None; count]))
+    }
+
+    async fn put_strings(
+        &self,
+        db: u16,
+        sets: &[ValidatedCommand],
+        has_departed: Arc<AtomicBool>,
+    ) -> Vec<SharedCommandOutcome> {
+        let puts = sets.iter().map(|set| {
+            let (place, head) = self.string_record(db, &set.words[1], &set.words[2]);
+            SharedWrite::Put(place.into(), head)
+        });
+        let replies =
+            self.store.database_client(db).try_write_together(puts.collect(), vec![has_departed]).await;
+        sets.iter().zip(replies).map(|(set, reply)| SharedCommandOutcome::from_write(set, reply)).collect()
     }
 
     async fn try_shared_gets(&self, gets: &[ValidatedCommand]) -> Option<Vec<Option<Reply>>> {
@@ -109,13 +127,13 @@ impl CommandEngine {
 
     async fn try_shared_writes(
         &self,
-        commands: Arc<[ValidatedCommand]>,
-        has_departed: Option<Arc<AtomicBool>>,
-    ) -> Option<Vec<Reply>> {
+        mut commands: AtomicCommandBatch,
+        has_departed: Arc<AtomicBool>,
+    ) -> Option<Vec<SharedCommandOutcome>> {
         if !self.monitor.settings.is_known() || self.outage.is_suspected() {
             return None;
         }
-        let (count, mut commands) = (commands.len(), AtomicCommandBatch::shared(commands));
+        let (count, has_departed) = (commands.requests.len(), Some(has_departed));
         let route = self.router.route(&self.store.cluster(), &mut commands);
         if !route.is_confined() {
             return None;
@@ -127,10 +145,15 @@ impl CommandEngine {
                 if let Some(not_before) = not_before {
                     sleep_until(not_before).await;
                 }
-                replies
+                Some(to_outcomes(replies?.into_iter().map(Some)))
             }
+            Ok(LaneOutcome::Sent(sent)) => Some(sent.1),
             Ok(LaneOutcome::Returned(_)) => None,
-            Err(_) => Some(vec![STOPPING; count]),
+            Err(_) => Some(to_outcomes(vec![Some(STOPPING); count])),
         }
     }
+}
+
+fn to_outcomes(replies: impl IntoIterator<Item = Option<Reply>>) -> Vec<SharedCommandOutcome> {
+    replies.into_iter().map(SharedCommandOutcome::from).collect()
 }

@@ -10,11 +10,11 @@
 
 use bytes::Bytes;
 use common::btree::CollectBTree;
+pub(crate) use operations::structure::ORDERED_FIELDS_MAX;
 use service_recipes::stable_hash;
 
-/// Redis' defaults for `hash-max-listpack-entries` and `hash-max-listpack-value`.
-pub(crate) const ORDERED_FIELDS_MAX: usize = 512;
-const COMPACT_BYTES_MAX: usize = 64;
+/// Redis' default for `hash-max-listpack-value`. That for `hash-max-listpack-entries` is [`ORDERED_FIELDS_MAX`].
+pub(crate) const COMPACT_BYTES_MAX: usize = 64;
 
 /// Precedes the order in a head.
 pub(crate) const FIELD_ORDER_MARK: u64 = 0;
@@ -78,7 +78,7 @@ impl FieldOrder {
 }
 
 /// A field's usual fingerprint, and a spare for when another field has taken that. The first is odd, the second even and not zero.
-fn fingerprints(place: &[u8]) -> [u32; 2] {
+pub(crate) fn fingerprints(place: &[u8]) -> [u32; 2] {
     let hash = stable_hash(place, 0);
     [hash as u32 | 1, ((hash >> 32) as u32 & !1).max(2)]
 }

@@ -267,6 +267,7 @@ fn evaluate_units<'a>(
     (view.rewrites, view.random_seed) = (context.rewrites, context.random_seed);
     view.has_large_layouts = context.level >= FormatLevel::LARGE_REDIS_DATA;
     view.has_paged_receipts = context.level >= FormatLevel::PAGED_RECEIPTS;
+    view.has_typed_writes = context.level >= FormatLevel::TYPED_WRITES;
     view.settings = context.settings;
     let (mut replies, mut unit_ends) = (Vec::new(), Vec::new());
     for (index, unit) in units.enumerate() {

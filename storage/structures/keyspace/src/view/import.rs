@@ -72,7 +72,7 @@ impl TxnView<'_> {
         }
         self.discard_key(key)?;
         let head = KeyHeadRecord { expires_at_ms, value: StringOrCollection::Text(text) };
-        self.record_write(at, Some(head.encode_with_key(long_key)), expires_at_ms);
+        self.record_write(at, Some(head.encode_for_store(long_key, self.has_typed_writes)), expires_at_ms);
         Ok(())
     }
 

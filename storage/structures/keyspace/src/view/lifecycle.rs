@@ -4,7 +4,7 @@ use super::{CollectionHandle, SWEPT_ITEMS_MIN, TxnView, item_key_prefix};
 use crate::error::{CommandError, ErrorCause, reject_command};
 use crate::gc_marker::{GRACE_MS, STANDING_DUE_MS, encode_marker, expiry_marker_key};
 use crate::hashes::field_order::FieldOrder;
-use crate::head::{CollectionMeta, CollectionType, KeyHeadRecord, StringOrCollection};
+use crate::head::{CollectionMeta, CollectionType, KeyHeadRecord, StringOrCollection, new_collection_id};
 use crate::key_layout::key_in_head;
 use crate::read_cache::StoreKey;
 
@@ -81,9 +81,8 @@ impl TxnView<'_> {
         begun
     }
 
-    /// Newer ids sort first, and an older collection's leftovers cannot be mistaken for a new one's items.
     pub(super) fn new_collection_id(&self) -> u64 {
-        u64::MAX - ((self.rough_time().latest_ms() << 20) | u64::from(rand::random::<u32>() >> 12))
+        new_collection_id(self.rough_time())
     }
 
     pub(super) fn is_newly_created(&self, of: &CollectionHandle) -> bool {
@@ -172,7 +171,8 @@ impl TxnView<'_> {
         if is_gone {
             self.cancel_expiry_marker(&saved.head_key, &head);
         }
-        let value = (!is_gone).then(|| head.encode_with_key(saved.long_key.as_deref()));
+        let value =
+            (!is_gone).then(|| head.encode_for_store(saved.long_key.as_deref(), self.has_typed_writes));
         self.record_write(saved.head_key.clone(), value, saved.expires_at_ms);
     }
 
@@ -245,7 +245,10 @@ impl TxnView<'_> {
         }
         self.record_write(
             at,
-            Some(KeyHeadRecord { expires_at_ms: until, ..head }.encode_with_key(long_key)),
+            Some(
+                KeyHeadRecord { expires_at_ms: until, ..head }
+                    .encode_for_store(long_key, self.has_typed_writes),
+            ),
             until,
         );
         Ok(())

@@ -6,12 +6,9 @@
 use super::{CollectionHandle, TxnView};
 use crate::error::{CommandError, collect_all, incomplete_value_error};
 use crate::limits::{VALUE_BYTES_MAX, check_length};
-use crate::overflow_ref::{OverflowRef, PART_BYTES, PARTS};
+use crate::overflow_ref::{INLINE_VALUE_BYTES_MAX, OverflowRef, PART_BYTES, PARTS};
 use bytes::Bytes;
 use common::btree::CollectBTree;
-
-/// A longer value is stored in parts, so that reads of its neighbours do not fetch it.
-const INLINE_VALUE_BYTES_MAX: usize = 64 << 10;
 
 impl TxnView<'_> {
     /// Returns what an item must hold for `value`, and writes its parts if it needs any.

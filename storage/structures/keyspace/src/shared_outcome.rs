@@ -1,0 +1,60 @@
+//! What has become of a command that was sent together with those of other clients.
+
+use crate::reply::Reply;
+use crate::store::cluster_error_reply;
+use crate::typed_write::reply_to_typed_write;
+use crate::unit::ValidatedCommand;
+use client::SharedWriteReply;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+/// See the [module](self).
+#[doc(hidden)]
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum SharedCommandOutcome {
+    /// Its reply.
+    Answered(Reply),
+    /// It has had no effect, and its client executes it alone.
+    NotExecuted,
+    /// Its client must [retry](Self::settle) this write, so that the others need not wait for that.
+    Unsettled(SharedWriteReply),
+}
+
+impl SharedCommandOutcome {
+    /// That of a command which was sent as a put or a typed write.
+    pub(crate) fn from_write(command: &ValidatedCommand, reply: SharedWriteReply) -> Self {
+        match reply {
+            SharedWriteReply::Written => Self::Answered(Reply::OK),
+            SharedWriteReply::Counted(result) => Self::Answered(reply_to_typed_write(command, result)),
+            SharedWriteReply::NotExecuted | SharedWriteReply::Declined(_) => Self::NotExecuted,
+            SharedWriteReply::Unsettled(_) => Self::Unsettled(reply),
+            SharedWriteReply::Unknown(error) => Self::Answered(cluster_error_reply(&error)),
+            other => unreachable!("no command was sent as a write with the reply {other:?}"),
+        }
+    }
+
+    /// Its reply, if it has one.
+    pub fn reply(&self) -> Option<&Reply> {
+        if let Self::Answered(reply) = self { Some(reply) } else { None }
+    }
+
+    /// Retries an unsettled `command` unless `has_departed` is set, and returns its reply; `None` if it has had no effect.
+    pub async fn settle(
+        self,
+        command: &ValidatedCommand,
+        has_departed: Option<Arc<AtomicBool>>,
+    ) -> Option<Reply> {
+        let settled = match self {
+            Self::Unsettled(write) => Self::from_write(command, Box::pin(write.settle(has_departed)).await),
+            settled => settled,
+        };
+        if let Self::Answered(reply) = settled { Some(reply) } else { None }
+    }
+}
+
+impl From<Option<Reply>> for SharedCommandOutcome {
+    fn from(reply: Option<Reply>) -> Self {
+        reply.map_or(Self::NotExecuted, Self::Answered)
+    }
+}
