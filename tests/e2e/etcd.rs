@@ -1,6 +1,7 @@
 //! The etcd endpoint and its trees. `tests/clients/etcd` runs etcd's own clients, and compares with etcd itself.
 
 mod cluster;
+mod grpc_client;
 mod histories;
 mod large_lists;
 mod monitoring;

@@ -8,11 +8,12 @@ use crate::settings::{
     CLIENT_AUTHORITY, LOGIN_TTL_MS, PROGRESS_INTERVAL_MS, PUBLIC_MEMBER_LIST, REQUEST_BYTES_MAX,
     RequestSizeLimit, TXN_OPS_MAX, TreePort, WATCH_BYTES_MAX,
 };
+use crate::shared_calls::SharedCalls;
 use crate::status::Status;
 use access::etcd::{EtcdCallCredentials, EtcdLoginActivity, EtcdRights, EtcdUserClaim, KeyRangeAccess};
 use access::{MemoryAccount, MemoryClass, PermissionTarget, TokenMode};
 use client::tree::{ChangeDetail, Tree, TreeState};
-use client::{Client, Consistency};
+use client::{Client, Consistency, SharedWriteReply};
 use futures_util::TryFutureExt;
 use parking_lot::Mutex;
 use service_host::{Host, Right};
@@ -53,6 +54,7 @@ pub(crate) struct EtcdEndpoint {
     pub(crate) response_memory: MemoryAccount,
     pub(crate) monitoring: EtcdMonitoringState,
     pub(crate) dismissed_clients: DismissedClients,
+    pub(crate) shared_calls: SharedCalls,
     cluster_id: OnceLock<u64>,
     /// The highest revision in a response of this node.
     served_revision: AtomicU64,
@@ -66,6 +68,8 @@ pub(crate) struct Call<'a> {
     pub(crate) peer: SocketAddr,
     /// Whether its streams must end when the node loses touch with the tree's leader.
     pub(crate) requires_leader: bool,
+    /// What has become of its write in a [shared call](crate::shared_calls), if that has left the rest to the handler.
+    pub(crate) shared_attempt: Mutex<Option<SharedWriteReply>>,
 }
 
 /// The id in the headers of a tree's responses.
@@ -104,6 +108,7 @@ impl EtcdEndpoint {
             response_memory: host.memory().account("etcd responses", MemoryClass::Read),
             monitoring: EtcdMonitoringState::default(),
             dismissed_clients: DismissedClients::default(),
+            shared_calls: SharedCalls::new(),
             cluster_id: OnceLock::new(),
             served_revision: AtomicU64::new(0),
         }
@@ -191,7 +196,16 @@ impl EtcdEndpoint {
     }
 }
 
-impl Call<'_> {
+impl<'a> Call<'a> {
+    pub(crate) fn new(
+        endpoint: &'a EtcdEndpoint,
+        client: &'a EtcdCallCredentials,
+        peer: SocketAddr,
+        requires_leader: bool,
+    ) -> Self {
+        Self { endpoint, client, peer, requires_leader, shared_attempt: Mutex::new(None) }
+    }
+
     /// The client's current rights. A call that has waited asks again.
     pub(crate) async fn rights(&self) -> Result<EtcdRights, Status> {
         self.rights_of(self.client, false).await

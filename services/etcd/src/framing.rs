@@ -131,6 +131,12 @@ impl Encoding {
     }
 }
 
+/// The message, if `piece` is exactly one uncompressed message with its prefix.
+pub(crate) fn whole_grpc_message(piece: &Bytes) -> Option<Bytes> {
+    let (&[0, length @ ..], message) = piece.split_first_chunk::<PREFIX_BYTES>()? else { return None };
+    (u32::from_be_bytes(length) as usize == message.len()).then(|| piece.slice(PREFIX_BYTES..))
+}
+
 /// A message with gRPC's prefix.
 pub(crate) fn grpc_frame(message: &impl Message) -> Result<Vec<u8>, Status> {
     let length = message.encoded_len();

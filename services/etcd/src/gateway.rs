@@ -135,7 +135,7 @@ fn run_call(
             .with_holder(&request.extensions().get::<BudgetHolder>().cloned().unwrap_or_default());
         let body = request.into_body().into_data_stream().map_err(|_| Status::CANCELLED).fuse().boxed();
         let (call, channel) = (
-            Call { endpoint: &endpoint, client: &client, peer, requires_leader },
+            Call::new(&endpoint, &client, peer, requires_leader),
             ResponseChannel { sender, is_stream: method.kind == MethodKind::Stream },
         );
         let requests = Requests::new(

@@ -1,4 +1,7 @@
 //! gRPC on one HTTP/2 connection. Its calls run in the connection's task, so replies that are ready together leave in one write.
+//! A call has a future of its own only if it cannot be [shared](shared).
+
+mod shared;
 
 use crate::auth::admission::{ConnectionCredentials, MethodAdmission};
 use crate::authority::AuthorityMendingStream;
@@ -6,12 +9,14 @@ use crate::endpoint::{Call, EtcdEndpoint};
 use crate::exchange::{Requests, ResponsePiece, ResponseSink, Responses};
 use crate::framing::Encoding;
 use crate::methods::{METHODS, Method, unknown_method};
+use crate::monitoring_state::CallCountGuard;
 use crate::status::{GrpcCode, Status};
 use access::etcd::EtcdCallCredentials;
 use access::{BudgetHolder, MemoryAccount};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode};
 use bytes::Bytes;
+use client::SharedWriteReply;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
@@ -20,10 +25,11 @@ use h2::{Ping, PingPong, RecvStream, SendStream};
 use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use service_host::{Connection, ConnectionAuth, Failure, OperationMetrics};
+use shared::CallsInTurns;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
@@ -62,6 +68,20 @@ struct GrpcConnection {
     metrics: Vec<OnceLock<OperationMetrics>>,
 }
 
+/// Serves a call to its end.
+type CallFuture<'a> = BoxFuture<'a, ()>;
+
+type RequestPieces = BoxStream<'static, Result<Bytes, Status>>;
+
+/// A call of a known method. Dropping it counts it as cancelled.
+struct OpenCall<'a> {
+    method: &'static Method,
+    metrics: &'a OnceLock<OperationMetrics>,
+    began: Instant,
+    count: CallCountGuard<'a>,
+    response: GrpcResponse<'a>,
+}
+
 /// The response to one call. The lock lets the call's future send, and wait for a reset meanwhile.
 struct GrpcResponse<'a> {
     stream: Mutex<(SendResponse<Bytes>, Option<SendStream<Bytes>>)>,
@@ -95,18 +115,20 @@ async fn serve_calls(shared: &GrpcConnection, socket: &mut Connection) -> Result
     let mut connection = timeout(PING_INTERVAL, handshake).await??;
     let mut liveness = pin!(shared.check_liveness(connection.ping_pong().expect("it is taken once")));
     let (mut calls, mut stopping, mut is_stopping) =
-        (FuturesUnordered::new(), shared.endpoint.host.stopping(), false);
+        (FuturesUnordered::<CallFuture<'_>>::new(), shared.endpoint.host.stopping(), false);
+    let mut in_turns = CallsInTurns::new(shared);
     loop {
         tokio::select! {
             biased;
-            Some(()) = calls.next() => {}
+            Some(()) = calls.next(), if !calls.is_empty() => {}
+            () = poll_fn(|context| in_turns.poll_outcomes(context)) => calls.extend(in_turns.take_futures()),
             accepted = poll_fn(|context| shared.record_closed_windows(connection.poll_accept(context))) => {
                 let Some((request, response)) = accepted.transpose()? else { return Ok(None) };
                 if began_cut_off && shared.must_dismiss(request.uri().path()) {
                     return Ok(Some(last_stream));
                 }
                 last_stream = response.stream_id().as_u32();
-                calls.push(shared.serve_call(request, response));
+                calls.extend(shared.open_call(request, response).and_then(|(call, request)| in_turns.begin(call, request)));
             }
             ended = &mut liveness => return ended.map(|()| None),
             () = &mut stopping, if !is_stopping => {
@@ -168,69 +190,113 @@ impl GrpcConnection {
         }
     }
 
-    async fn serve_call(&self, request: Request<RecvStream>, response: SendResponse<Bytes>) {
-        let (began, response) =
-            (Instant::now(), GrpcResponse { stream: Mutex::new((response, None)), connection: self });
-        let (mut head, body) = request.into_parts();
-        if !head
-            .headers
-            .get(CONTENT_TYPE)
-            .is_some_and(|it| it.as_bytes().starts_with(GRPC_CONTENT_TYPE.as_bytes()))
-        {
+    /// `None` if the call has been refused.
+    fn open_call(
+        &self,
+        request: Request<RecvStream>,
+        response: SendResponse<Bytes>,
+    ) -> Option<(OpenCall<'_>, Request<RecvStream>)> {
+        let response = GrpcResponse { stream: Mutex::new((response, None)), connection: self };
+        let content_type = request.headers().get(CONTENT_TYPE);
+        if !content_type.is_some_and(|it| it.as_bytes().starts_with(GRPC_CONTENT_TYPE.as_bytes())) {
             let status =
                 Status::fixed(GrpcCode::InvalidArgument, "HTTP/2 serves only gRPC here; use HTTP/1.1");
-            return response.finish(StatusCode::UNSUPPORTED_MEDIA_TYPE, Err(status));
+            response.finish(StatusCode::UNSUPPORTED_MEDIA_TYPE, Err(status));
+            return None;
         }
-        let Some((method, metrics)) =
-            METHODS.iter().zip(&self.metrics).find(|(it, _)| it.grpc_path == head.uri.path())
+        let path = request.uri().path();
+        let Some((method, metrics)) = METHODS.iter().zip(&self.metrics).find(|(it, _)| it.grpc_path == path)
         else {
-            return response.finish(StatusCode::OK, Err(unknown_method(head.uri.path())));
+            response.finish(StatusCode::OK, Err(unknown_method(path)));
+            return None;
         };
-        let (requires_leader, headers) =
-            (head.headers.get("hasleader").is_some_and(|it| it == "true"), std::mem::take(&mut head.headers));
-        drop(head);
-        let serving = async {
-            let client = self.admit(method, headers).await?;
-            let call = Call { endpoint: &self.endpoint, client: &client, peer: self.peer, requires_leader };
-            let requests = Requests::new(
-                pieces(body),
-                Encoding::Protobuf,
-                call.request_limit.message_bytes(),
-                &call.request_memory,
-            );
-            let responses =
-                Responses { sink: &response, encoding: Encoding::Protobuf, account: &self.response_memory };
-            method
-                .serve(&call, (requests, responses), async {
-                    Box::pin(self.auth.wait_for_revocation(client.caller.clone())).await
-                })
-                .await
-        };
-        let mut count = method.counters(&self.endpoint).start_call();
-        let result = tokio::select! {
-            biased;
-            result = serving => result,
-            () = poll_fn(|context| response.poll_reset(context)) => Err(Status::CANCELLED),
-        };
-        let latency = method.latency(began);
-        count.record(&result, latency);
-        let is_error = result.as_ref().is_err_and(|status| status.code != GrpcCode::Cancelled);
-        metrics.get_or_init(|| self.endpoint.host.operation_metrics(method.name())).record(is_error, latency);
-        response.finish(StatusCode::OK, result);
+        let count = method.counters(&self.endpoint).start_call();
+        Some((OpenCall { method, metrics, began: Instant::now(), count, response }, request))
     }
 
-    async fn admit(&self, method: &Method, headers: HeaderMap) -> Result<EtcdCallCredentials, Status> {
+    async fn admit(&self, method: &Method, headers: &HeaderMap) -> Result<EtcdCallCredentials, Status> {
         if method.admission == MethodAdmission::Open {
             return Ok(EtcdCallCredentials::default());
         }
-        let client = self.trust.admit(&self.endpoint, method.admission, &headers).await?;
+        let client = self.trust.admit(&self.endpoint, method.admission, headers).await?;
         self.auth.authorize_request(client.admitted_caller())?;
         self.is_authenticated.store(true, Ordering::Relaxed);
         Ok(client)
     }
 }
 
+impl<'a> OpenCall<'a> {
+    /// Admits the client, and lets the method's handler serve the call.
+    fn serve(self, request: Request<RecvStream>) -> CallFuture<'a> {
+        let (head, body) = request.into_parts();
+        let (headers, body) = (head.headers, pieces(body));
+        Box::pin(async move {
+            let admitting = async {
+                let requires_leader = headers.get("hasleader").is_some_and(|it| it == "true");
+                let client = self.response.connection.admit(self.method, &{ headers }).await?;
+                self.run_handler((&client, requires_leader), body, None).await
+            };
+            let result = self.response.unless_reset(pin!(admitting)).await;
+            self.finish(result);
+        })
+    }
+
+    /// The same for a unary call whose client has been admitted.
+    fn serve_admitted(
+        self,
+        client: EtcdCallCredentials,
+        body: RequestPieces,
+        shared_attempt: Option<SharedWriteReply>,
+    ) -> CallFuture<'a> {
+        Box::pin(async move {
+            let result = self
+                .response
+                .unless_reset(pin!(self.run_handler((&client, false), body, shared_attempt)))
+                .await;
+            self.finish(result);
+        })
+    }
+
+    async fn run_handler(
+        &self,
+        (client, requires_leader): (&EtcdCallCredentials, bool),
+        body: RequestPieces,
+        shared_attempt: Option<SharedWriteReply>,
+    ) -> Result<(), Status> {
+        let GrpcConnection { endpoint, peer, auth, response_memory, .. } = self.response.connection;
+        let call = Call {
+            shared_attempt: Mutex::new(shared_attempt),
+            ..Call::new(endpoint, client, *peer, requires_leader)
+        };
+        let requests =
+            Requests::new(body, Encoding::Protobuf, call.request_limit.message_bytes(), &call.request_memory);
+        let responses =
+            Responses { sink: &self.response, encoding: Encoding::Protobuf, account: response_memory };
+        let revoked = async { Box::pin(auth.wait_for_revocation(client.caller.clone())).await };
+        self.method.serve(&call, (requests, responses), revoked).await
+    }
+
+    fn finish(mut self, result: Result<(), Status>) {
+        let (latency, host) = (self.method.latency(self.began), &self.response.connection.endpoint.host);
+        self.count.record(&result, latency);
+        let is_error = result.as_ref().is_err_and(|status| status.code != GrpcCode::Cancelled);
+        self.metrics.get_or_init(|| host.operation_metrics(self.method.name())).record(is_error, latency);
+        self.response.finish(StatusCode::OK, result);
+    }
+}
+
 impl GrpcResponse<'_> {
+    async fn unless_reset(
+        &self,
+        serving: Pin<&mut (dyn Future<Output = Result<(), Status>> + Send + '_)>,
+    ) -> Result<(), Status> {
+        tokio::select! {
+            biased;
+            result = serving => result,
+            () = poll_fn(|context| self.poll_reset(context)) => Err(Status::CANCELLED),
+        }
+    }
+
     fn poll_reset(&self, context: &mut Context<'_>) -> Poll<()> {
         match &mut *self.stream.lock() {
             (_, Some(body)) => body.poll_reset(context).map(drop),
@@ -297,7 +363,7 @@ impl ResponseSink for GrpcResponse<'_> {
     }
 }
 
-fn pieces(mut body: RecvStream) -> BoxStream<'static, Result<Bytes, Status>> {
+fn pieces(mut body: RecvStream) -> RequestPieces {
     stream::poll_fn(move |context| poll_piece(&mut body, context).map_err(Status::from)).boxed()
 }
 

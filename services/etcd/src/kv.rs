@@ -13,6 +13,7 @@ mod permissions;
 mod program;
 mod range;
 mod results;
+pub(crate) mod shared;
 mod sort_batch;
 mod streamed_results;
 pub(crate) mod transaction;
@@ -27,7 +28,8 @@ use crate::messages::{
 use crate::pages::PageReader;
 use crate::status::Status;
 use access::etcd::KeyRangeAccess;
-use client::tree::{HistoryPosition, TreeCommand, TreeError, TreeOutcome, TreeRefusal};
+use client::SharedWriteReply;
+use client::tree::{HistoryPosition, Tree, TreeCommand, TreeError, TreeOutcome, TreeRefusal};
 use key_list::KeyList;
 use program::ValueSnapshot;
 use prost::Message;
@@ -95,17 +97,16 @@ pub(crate) async fn txn(
     responses: &Responses<'_>,
 ) -> Result<(), Status> {
     let mut transaction = Transaction::parse(&request, call.txn_ops_max)?;
-    let (results, has_succeeded) =
-        if transaction.any(&|it| matches!(it, Operation::Put(_) | Operation::Delete(_))) {
-            let outcome = commit(call, request.encoded_len(), &mut transaction).await?;
-            (ResultReader::after_write(&call.tree, outcome), Some(outcome.has_succeeded))
-        } else {
-            let is_serializable = is_serializable(&transaction);
-            let state = Box::pin(call.serving_state(is_serializable)).await?;
-            // In this order, the rights are at least as new as the keys.
-            permissions::check(call, &transaction, is_serializable).await?;
-            (ResultReader::at_state(call.reader(is_serializable), state), None)
-        };
+    let (results, has_succeeded) = if transaction.has_write() {
+        let outcome = commit(call, request.encoded_len(), &mut transaction).await?;
+        (ResultReader::after_write(&call.tree, outcome), Some(outcome.has_succeeded))
+    } else {
+        let is_serializable = is_serializable(&transaction);
+        let state = Box::pin(call.serving_state(is_serializable)).await?;
+        // In this order, the rights are at least as new as the keys.
+        permissions::check(call, &transaction, is_serializable).await?;
+        (ResultReader::at_state(call.reader(is_serializable), state), None)
+    };
     let reply = TransactionReply { call, results, transaction, has_succeeded, is_deletion: false };
     reply.send(responses).await.map_err(|status| results.reported(status))
 }
@@ -193,11 +194,12 @@ fn is_serializable(transaction: &Transaction<'_>) -> bool {
     has_read(true) && !has_read(false)
 }
 
-async fn commit(
-    call: &Call<'_>,
+/// The tree, if the client may send it this transaction.
+async fn check_write<'a>(
+    call: &'a Call<'_>,
     request_bytes: usize,
-    transaction: &mut Transaction<'_>,
-) -> Result<TreeOutcome, Status> {
+    transaction: &Transaction<'_>,
+) -> Result<&'a Tree, Status> {
     let limit = call.request_limit;
     if request_bytes > limit.write_bytes()
         || transaction.any(&|it| matches!(it, Operation::Put(put) if put.value.len() > limit.value_bytes()))
@@ -205,7 +207,26 @@ async fn commit(
         return Err(Status::TOO_LARGE);
     }
     permissions::check(call, transaction, false).await?;
-    let (tree, deadline) = (call.writer()?, Instant::now() + REQUEST_TIMEOUT);
+    call.writer()
+}
+
+async fn commit(
+    call: &Call<'_>,
+    request_bytes: usize,
+    transaction: &mut Transaction<'_>,
+) -> Result<TreeOutcome, Status> {
+    let shared_attempt = call.shared_attempt.lock().take();
+    if let Some(attempt) = shared_attempt {
+        // Its results are read at the offsets of its steps.
+        ValueSnapshot::default().compile(transaction, false);
+        match Box::pin(attempt.settle(None)).await {
+            SharedWriteReply::TreeOutcome(outcome) => return Ok(outcome?),
+            SharedWriteReply::NotExecuted => {}
+            _ => return Err(Status::TIMEOUT),
+        }
+    }
+    let (tree, deadline) =
+        (check_write(call, request_bytes, transaction).await?, Instant::now() + REQUEST_TIMEOUT);
     let mut has_copies = false;
     loop {
         let values = ValueSnapshot::read(call, transaction).await?;

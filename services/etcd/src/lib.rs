@@ -35,10 +35,12 @@ mod page;
 mod pages;
 mod probes;
 mod settings;
+mod shared_calls;
 mod status;
 mod streamed_message;
 #[cfg(test)]
 mod tests;
+mod turns;
 mod watch;
 
 use endpoint::EtcdEndpoint;

@@ -7,6 +7,7 @@ use crate::exchange::{Requests, Responses};
 use crate::framing::{Encoding, check_transaction_parts};
 use crate::messages::Message;
 use crate::monitoring_state::MethodCallCounters;
+use crate::shared_calls::SharedMethod;
 use crate::status::{GrpcCode, Status};
 use crate::{cluster, election, health, kv, lease, watch};
 use futures_util::future::BoxFuture;
@@ -36,6 +37,7 @@ pub(crate) struct Method {
     pub(crate) is_diagnostic: bool,
     /// Whether `etcd_server_proposals_failed_total` counts its failures.
     pub(crate) is_proposal: bool,
+    pub(crate) sharing: Option<SharedMethod>,
     handler: Handler,
 }
 
@@ -48,6 +50,7 @@ macro_rules! method {
             admission: MethodAdmission::$admission,
             is_diagnostic: false,
             is_proposal: false,
+            sharing: None,
             handler: |call, requests, responses| Box::pin($handler(call, requests, responses)),
         }
     };
@@ -60,6 +63,7 @@ macro_rules! method {
             admission: MethodAdmission::$admission,
             is_diagnostic: false,
             is_proposal: false,
+            sharing: None,
             handler: |call, requests, responses| {
                 Box::pin(async move {
                     let request = read_request($grpc, requests, responses.encoding).await?;
@@ -76,6 +80,7 @@ macro_rules! method {
             admission: MethodAdmission::$admission,
             is_diagnostic: false,
             is_proposal: false,
+            sharing: None,
             handler: |call, requests, responses| {
                 Box::pin(async move {
                     let request = read_request($grpc, requests, responses.encoding).await?;
@@ -89,9 +94,14 @@ macro_rules! method {
 const HEALTH_WATCH_PATH: &str = "/grpc.health.v1.Health/Watch";
 
 pub(crate) static METHODS: &[Method] = &[
-    method!(Unbounded, Admitted, "/etcdserverpb.KV/Range", ["kv/range"], kv::range),
-    method!(Unary, Admitted, "/etcdserverpb.KV/Put", ["kv/put"], kv::put).proposal(),
-    method!(Unbounded, Admitted, "/etcdserverpb.KV/Txn", ["kv/txn"], kv::txn).proposal(),
+    method!(Unbounded, Admitted, "/etcdserverpb.KV/Range", ["kv/range"], kv::range)
+        .shared(SharedMethod::Range),
+    method!(Unary, Admitted, "/etcdserverpb.KV/Put", ["kv/put"], kv::put)
+        .proposal()
+        .shared(SharedMethod::Put),
+    method!(Unbounded, Admitted, "/etcdserverpb.KV/Txn", ["kv/txn"], kv::txn)
+        .proposal()
+        .shared(SharedMethod::Txn),
     method!(Unbounded, Admitted, "/etcdserverpb.KV/DeleteRange", ["kv/deleterange"], kv::delete_range)
         .proposal(),
     method!(Unary, KnownUser, "/etcdserverpb.KV/Compact", ["kv/compaction"], kv::compact).proposal(),
@@ -197,6 +207,7 @@ pub(crate) static METHODS: &[Method] = &[
         admission: MethodAdmission::Open,
         is_diagnostic: true,
         is_proposal: false,
+        sharing: None,
         handler: |call, requests, responses| Box::pin(health::watch(call, requests, responses)),
     },
 ];
@@ -231,6 +242,10 @@ impl Method {
 
     const fn proposal(self) -> Self {
         Self { is_proposal: true, ..self }
+    }
+
+    const fn shared(self, method: SharedMethod) -> Self {
+        Self { sharing: Some(method), ..self }
     }
 
     pub(crate) fn counters<'a>(&self, endpoint: &'a EtcdEndpoint) -> &'a MethodCallCounters {

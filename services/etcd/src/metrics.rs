@@ -43,6 +43,17 @@ pub(crate) async fn render_page(endpoint: &EtcdEndpoint) -> Result<String, Statu
         }
     }
     write_call_metrics(endpoint, &mut page);
+    let shared = &endpoint.shared_calls;
+    for (name, help, count) in [
+        (
+            "flotilla_etcd_shared_calls_total",
+            "Calls into the node that requests have shared.",
+            &shared.turn_count,
+        ),
+        ("flotilla_etcd_shared_requests_total", "The requests in those calls.", &shared.request_count),
+    ] {
+        page.single(name, Counter, help, count.load(Relaxed));
+    }
     let inspector = endpoint.host.inspector();
     let render = move || {
         let node_page = inspector.map(|node| node.metrics_page()).unwrap_or_default();

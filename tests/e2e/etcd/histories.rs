@@ -5,6 +5,7 @@
 
 use super::cluster::EtcdCluster;
 use super::gateway::{Event, Gateway, WatchStream, all_keys, events, list, number, revision, text};
+use super::grpc_client::{GrpcClient, KeyRequest};
 use crate::support::{ClusterExt, until};
 use checker::{Answer, Limits, Operation, Recorder, Verdict, check};
 use common::btree::CollectBTree;
@@ -71,6 +72,7 @@ async fn writes_are_linearizable_and_watches_complete() {
     let load = Workload { nodes: etcd.gateways.clone(), ..Workload::default() };
     let mut roll = || Dice::from_seed(dice.draw());
     let (clients, background) = (join_all((0..5).map(|_| load.run_client(roll()))), load.run_upkeep(roll()));
+    let grpc_clients = join_all((0..6).map(|client| load.run_grpc_client(client % 3, roll())));
     let paces = [
         WatcherPace::Anchor,
         WatcherPace::Random,
@@ -82,10 +84,17 @@ async fn writes_are_linearizable_and_watches_complete() {
     let faults = async {
         inject_faults(&mut etcd, &load, &mut dice).await;
         until("a watcher meets a compaction", async || load.has_met_compaction.get()).await;
+        until("requests have shared a call", async || {
+            let page = load.nodes[0].http("GET /metrics", "").await.1;
+            page.lines().any(|line| {
+                line.strip_prefix("flotilla_etcd_shared_requests_total ").is_some_and(|count| count != "0")
+            })
+        })
+        .await;
         load.is_over.set(true);
     };
     let writing = async {
-        tokio::join!(clients, background, faults);
+        tokio::join!(clients, grpc_clients, background, faults);
         load.nodes[0].retry("kv/put", json!({"key": "end"})).await;
     };
     let ((), spans) = tokio::join!(writing, watchers);
@@ -146,10 +155,54 @@ impl Workload {
     async fn call(&self, dice: &mut Dice, method: &str, request: Value) -> Option<Value> {
         let (floor, node) = (self.highest.get(), &self.nodes[dice.within(0..3) as usize]);
         let response = node.try_call(method, request, CALL_TIMEOUT).await.ok()?;
-        assert!(revision(&response) >= floor, "{method} has gone back from revision {floor}: {response}");
-        self.highest.update(|highest| highest.max(revision(&response)));
-        self.successes.update(|count| count + 1);
+        self.record_success(revision(&response), floor, &(method, &response));
         Some(response)
+    }
+
+    fn record_success(&self, revision: u64, floor: u64, response: &dyn std::fmt::Debug) {
+        assert!(revision >= floor, "a response has gone back from revision {floor}: {response:?}");
+        self.highest.update(|highest| highest.max(revision));
+        self.successes.update(|count| count + 1);
+    }
+
+    /// Sends the requests that share a turn, two at a time, so that they do.
+    async fn run_grpc_client(&self, node: usize, mut dice: Dice) {
+        let mut kept = None;
+        while !self.is_over.get() {
+            sleep(Duration::from_millis(rounds(20, 100))).await;
+            if kept.is_none() {
+                kept = timeout(CALL_TIMEOUT, GrpcClient::connect(&self.nodes[node].address))
+                    .await
+                    .ok()
+                    .flatten();
+            }
+            let Some(client) = &kept else { continue };
+            let calls = [(); 2].map(|()| self.call_by_grpc(client, Dice::from_seed(dice.draw())));
+            if join_all(calls).await.contains(&None) {
+                kept = None;
+            }
+        }
+    }
+
+    async fn call_by_grpc(&self, client: &GrpcClient, mut dice: Dice) -> Option<()> {
+        let (id, version) = (self.calls.replace(self.calls.get() + 1), dice.within(0..3));
+        let (key, value) = (format!("k{}", dice.within(0..KEYS)), format!("v{id:0200}"));
+        let (operation, request) = match dice.within(0..4) {
+            0 | 1 => (Operation::get(&key), KeyRequest::Get),
+            2 => (Operation::put(&key, &value), KeyRequest::Put(value.clone(), version == 0)),
+            _ => (
+                Operation::compare_and_set(&key, version, &value),
+                KeyRequest::CompareAndSet(version, value.clone()),
+            ),
+        };
+        let (floor, ticket) = (self.highest.get(), self.recorder.invoke(id, operation));
+        let (answer, revision) = timeout(CALL_TIMEOUT, client.execute(&key, &request)).await.ok()??;
+        self.record_success(revision, floor, &answer);
+        if matches!(answer, Answer::Written { .. }) {
+            self.writes.borrow_mut().push((revision, key, Some(value)));
+        }
+        ticket.ok(answer);
+        Some(())
     }
 
     async fn run_client(&self, mut dice: Dice) {

@@ -151,6 +151,13 @@ impl<'a> ValueSnapshot<'a> {
     }
 }
 
+/// Whether a transaction compares or keeps a stored value.
+pub(super) fn needs_values(transaction: &Transaction<'_>) -> bool {
+    let mut ranges = BTreeSet::new();
+    collect_value_ranges(transaction, &mut ranges);
+    !ranges.is_empty()
+}
+
 fn collect_value_ranges<'a>(transaction: &Transaction<'a>, ranges: &mut BTreeSet<KeyRange<&'a [u8]>>) {
     ranges.extend(
         transaction

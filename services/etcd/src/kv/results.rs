@@ -70,14 +70,23 @@ impl<'a> ResultReader<'a> {
         transaction: &Transaction<'_>,
         has_succeeded: Option<bool>,
     ) -> Result<TxnResponse, Status> {
-        let lone_write = has_succeeded
-            .and_then(|succeeded| Some((succeeded, self.lone_write(branch(transaction, succeeded))?)));
-        let mut response = match lone_write {
-            Some((succeeded, response)) => TxnResponse { header: None, succeeded, responses: vec![response] },
-            None => self.read_transaction(transaction, has_succeeded).await?,
-        };
+        if let Some(response) = has_succeeded.and_then(|it| self.response_without_reads(transaction, it)) {
+            return Ok(response);
+        }
+        let mut response = self.read_transaction(transaction, has_succeeded).await?;
         self.set_headers(&mut response.responses, &mut false);
         Ok(response)
+    }
+
+    /// The same, if the outcome says it all.
+    pub(super) fn response_without_reads(
+        &self,
+        transaction: &Transaction<'_>,
+        succeeded: bool,
+    ) -> Option<TxnResponse> {
+        let mut responses = vec![self.lone_write(branch(transaction, succeeded))?];
+        self.set_headers(&mut responses, &mut false);
+        Some(TxnResponse { header: None, succeeded, responses })
     }
 
     /// The response of a branch whose outcome says it all.

@@ -63,6 +63,10 @@ impl<'a> Transaction<'a> {
         self.operations().any(|it| test(it) || matches!(it, Operation::Nested(nested) if nested.any(test)))
     }
 
+    pub(super) fn has_write(&self) -> bool {
+        self.any(&|it| matches!(it, Operation::Put(_) | Operation::Delete(_)))
+    }
+
     /// Each level uses up as much of the limit as its longest list has.
     fn parse_nested(request: &'a TxnRequest, ops_max: usize) -> Result<Self, Status> {
         let longest = request.compare.len().max(request.success.len()).max(request.failure.len());

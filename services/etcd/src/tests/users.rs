@@ -1,7 +1,7 @@
 //! Users, roles and their rights.
 
 use crate::auth::record::{ENFORCEMENT_DELAY, UserDirectoryRecord};
-use crate::messages::PutRequest;
+use crate::messages::{PutRequest, RequestOp, TxnRequest};
 use access::MemoryClass;
 use access::etcd::EtcdAuthChange;
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -81,6 +81,24 @@ async fn a_user_reaches_only_its_ranges() {
         ("auth/user/grant", json!({"user": "app", "role": "root"})),
     ] {
         assert_eq!(app.refusal(method, request.clone()).await.0, 7, "{method} {request}");
+    }
+    // These share their calls. A put with only a key is also a range.
+    let sender = grpc::connect(&app.address).await;
+    for (key, refused) in [("a", &[][..]), ("w", &["Range"]), ("c", &["Range", "Put", "Txn"])] {
+        let put = PutRequest { key: key.into(), ..PutRequest::default() };
+        let success = vec![RequestOp { request_put: Some(put.clone()), ..RequestOp::default() }];
+        let (put, txn) =
+            (put.encode_to_vec(), TxnRequest { success, ..TxnRequest::default() }.encode_to_vec());
+        for (method, request) in [("Range", &put), ("Put", &put), ("Txn", &txn)] {
+            let result =
+                grpc::unary(&sender, &format!("/etcdserverpb.KV/{method}"), app.token.as_deref(), request)
+                    .await;
+            assert_eq!(
+                result.err().map(|(code, _)| code),
+                refused.contains(&method).then_some(7),
+                "{method} {key}"
+            );
+        }
     }
     assert!(node.http("GET /v1/services/data", "").await.1.contains("etcd's port asks for credentials"));
 }

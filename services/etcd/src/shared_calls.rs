@@ -1,0 +1,200 @@
+//! The frequent requests, which share their calls into the node with those of all other connections.
+//!
+//! ```text
+//!   connection ─ reads and checks a request ─▶ turn ─ one lookup, or one call with writes ─▶ connection ─ encodes the response
+//! ```
+//! These are the read of one current key, and a small put or transaction that needs no stored value. Nothing here waits for rights,
+//! memory or a second page. Whatever would is returned to the method's handler, which serves any request and reports every error.
+
+use crate::endpoint::{Call, EtcdEndpoint};
+use crate::framing::{Encoding, check_transaction_parts, grpc_frame};
+use crate::kv;
+use crate::messages::{PutRequest, RangeRequest, TxnRequest};
+use crate::turns::TurnQueue;
+use bytes::Bytes;
+use client::tree::{Tree, TreeEntry};
+use client::{SharedWrite, SharedWriteReply};
+use futures_util::TryFutureExt;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::time::{Instant, timeout};
+
+/// How long one key, whose value may be on a failing disk, can delay the others of its turn.
+const READ_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// After that, reads share no call for this long. This bounds the extra delay in a cluster that is merely slow.
+const RECOVERY_TIME: Duration = Duration::from_secs(10);
+
+/// The methods whose requests may share a call.
+#[derive(Clone, Copy)]
+pub(crate) enum SharedMethod {
+    Range,
+    Put,
+    Txn,
+}
+
+/// A request in a turn, as its connection keeps it.
+pub(crate) enum SharedRequest {
+    Range(RangeRequest),
+    /// Whether its response needs the previous value.
+    Put(bool),
+    Txn(TxnRequest),
+}
+
+/// What a turn has done with a request.
+pub(crate) enum TurnOutcome {
+    /// A key's entry, and the tree's revision.
+    Read(TreeEntry, u64),
+    NotRead,
+    Written(SharedWriteReply),
+    /// The turn has ended without a word. A write may have taken effect.
+    Lost,
+}
+
+/// A request's number within its connection, and its outcome.
+pub(crate) type NumberedOutcome = (usize, TurnOutcome);
+
+/// Where the outcome of one request goes. It gets exactly one.
+pub(crate) struct OutcomeSender {
+    number: usize,
+    connection: Option<UnboundedSender<NumberedOutcome>>,
+}
+
+/// The turns of one port.
+pub(crate) struct SharedCalls {
+    reads: TurnQueue<EtcdEndpoint, (Bytes, OutcomeSender)>,
+    serializable_reads: TurnQueue<EtcdEndpoint, (Bytes, OutcomeSender)>,
+    writes: TurnQueue<EtcdEndpoint, (SharedWrite, OutcomeSender)>,
+    read_stalled_at: Mutex<Option<Instant>>,
+    /// How many turns have begun, and how many requests they had.
+    pub(crate) turn_count: AtomicU64,
+    pub(crate) request_count: AtomicU64,
+}
+
+impl SharedCalls {
+    pub(crate) fn new() -> Self {
+        Self {
+            reads: TurnQueue::new(|endpoint, reads| Box::pin(execute_reads(endpoint, reads, false))),
+            serializable_reads: TurnQueue::new(|endpoint, reads| {
+                Box::pin(execute_reads(endpoint, reads, true))
+            }),
+            writes: TurnQueue::new(|endpoint, writes| Box::pin(execute_writes(endpoint, writes))),
+            read_stalled_at: Mutex::new(None),
+            turn_count: AtomicU64::new(0),
+            request_count: AtomicU64::new(0),
+        }
+    }
+
+    fn count_turn(&self, requests: usize) {
+        self.turn_count.fetch_add(1, Relaxed);
+        self.request_count.fetch_add(requests as u64, Relaxed);
+    }
+}
+
+impl SharedMethod {
+    /// Adds the request in `message` to a turn. `None` if its handler must serve it.
+    pub(crate) fn try_share(
+        self,
+        (endpoint, call): (&Arc<EtcdEndpoint>, &Call<'_>),
+        message: Bytes,
+        sender: impl FnOnce() -> OutcomeSender,
+    ) -> Option<SharedRequest> {
+        let turns = &endpoint.shared_calls;
+        let (write, request) = match self {
+            Self::Range => {
+                let request: RangeRequest = Encoding::Protobuf.decode(message).ok()?;
+                let reads = if request.serializable { &turns.serializable_reads } else { &turns.reads };
+                let is_shared = kv::shared::may_look_up(call, &request)
+                    && turns.read_stalled_at.lock().is_none_or(|at| at.elapsed() >= RECOVERY_TIME)
+                    && reads.try_push(endpoint, || (request.key.clone(), sender()));
+                return is_shared.then_some(SharedRequest::Range(request));
+            }
+            Self::Put => {
+                let request: PutRequest = Encoding::Protobuf.decode(message).ok()?;
+                (kv::shared::prepare_put(call, &request)?, SharedRequest::Put(request.prev_kv))
+            }
+            Self::Txn => {
+                check_transaction_parts(&message).ok()?;
+                let request: TxnRequest = Encoding::Protobuf.decode(message).ok()?;
+                (kv::shared::prepare_txn(call, &request)?, SharedRequest::Txn(request))
+            }
+        };
+        turns.writes.try_push(endpoint, || (write, sender())).then_some(request)
+    }
+}
+
+impl SharedRequest {
+    /// The framed response; `None` if the handler must go on from this outcome.
+    pub(crate) fn respond(&self, call: &Call<'_>, outcome: &mut TurnOutcome) -> Option<Vec<u8>> {
+        match (self, outcome) {
+            (Self::Range(request), TurnOutcome::Read(entry, revision)) => {
+                grpc_frame(&kv::shared::range_response(call, request, std::mem::take(entry), *revision)?).ok()
+            }
+            (Self::Put(false), TurnOutcome::Written(SharedWriteReply::TreeOutcome(Ok(written)))) => {
+                grpc_frame(&call.header_response(written.revision)).ok()
+            }
+            (Self::Txn(request), TurnOutcome::Written(SharedWriteReply::TreeOutcome(Ok(written)))) => {
+                grpc_frame(&kv::shared::txn_response(call, request, *written)?).ok()
+            }
+            _ => None,
+        }
+    }
+}
+
+impl OutcomeSender {
+    pub(crate) fn new(number: usize, connection: UnboundedSender<NumberedOutcome>) -> Self {
+        Self { number, connection: Some(connection) }
+    }
+
+    fn is_abandoned(&self) -> bool {
+        self.connection.as_ref().is_none_or(UnboundedSender::is_closed)
+    }
+
+    fn send(&mut self, outcome: TurnOutcome) {
+        if let Some(connection) = self.connection.take() {
+            // A connection that has closed needs none.
+            drop(connection.send((self.number, outcome)));
+        }
+    }
+}
+
+impl Drop for OutcomeSender {
+    fn drop(&mut self) {
+        self.send(TurnOutcome::Lost);
+    }
+}
+
+async fn execute_reads(endpoint: &EtcdEndpoint, reads: Vec<(Bytes, OutcomeSender)>, is_serializable: bool) {
+    endpoint.shared_calls.count_turn(reads.len());
+    let keys = Vec::from_iter(reads.iter().map(|(key, _)| &key[..]));
+    let reading = endpoint.read(is_serializable, |tree: &Tree| {
+        tree.look_up_page(&keys).map_ok(|page| (page.entries, page.state.revision)).err_into()
+    });
+    let (entries, revision) = match timeout(READ_TIMEOUT, endpoint.host.traced("Range", reading)).await {
+        // Each handler meets the error again, and reports it.
+        Ok(read) => read.unwrap_or_default(),
+        Err(_) => {
+            *endpoint.shared_calls.read_stalled_at.lock() = Some(Instant::now());
+            Default::default()
+        }
+    };
+    let mut whole =
+        entries.into_iter().map(|entry| Some(entry).filter(|it| it.value.len() == it.value_bytes));
+    for (_, mut sender) in reads {
+        sender.send(
+            whole.next().flatten().map_or(TurnOutcome::NotRead, |entry| TurnOutcome::Read(entry, revision)),
+        );
+    }
+}
+
+async fn execute_writes(endpoint: &EtcdEndpoint, writes: Vec<(SharedWrite, OutcomeSender)>) {
+    endpoint.shared_calls.count_turn(writes.len());
+    let (writes, senders): (Vec<_>, Vec<_>) = writes.into_iter().filter(|(_, it)| !it.is_abandoned()).unzip();
+    let replies = endpoint.host.traced("Txn", endpoint.tree.try_execute_together(writes)).await;
+    for (mut sender, reply) in senders.into_iter().zip(replies) {
+        sender.send(TurnOutcome::Written(reply));
+    }
+}
