@@ -1,23 +1,11 @@
 //! Counters: keys whose value is a 64-bit integer in decimal.
 
 use crate::operation::{
-    AnyBatchOperation, AnyOperationReply, Operation, copy_to_bytes, panic_on_unexpected_reply,
+    AnyBatchOperation, AnyOperationReply, Counted, Operation, copy_to_bytes, panic_on_unexpected_reply,
 };
 use crate::{Client, Error};
 use operations::DeclineReason;
-use proto::{Code, Revision, Version, WritePrecondition};
-
-/// A counter after an addition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Counted {
-    /// The sum.
-    pub value: i64,
-    /// The key's version after the write; 1 if the write created the key.
-    pub version: Version,
-    /// The shard's revision after the write.
-    pub revision: Revision,
-}
+use proto::{Code, WritePrecondition};
 
 impl Client {
     /// Adds `amount`, which may be negative, to the counter at `key`, exactly once. An absent key counts as 0, and an existing one

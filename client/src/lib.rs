@@ -153,7 +153,6 @@ pub use builder::Builder;
 pub use bytes::Bytes;
 pub use client::Client;
 pub use config::{ATTEMPT_TIMEOUT_MAX, Config, DEADLINE_MAX};
-pub use counter::Counted;
 pub use credentials::Credentials;
 pub use draft::Draft;
 pub use draft::scan::{DraftScanBuilder, KeyValue};
@@ -165,7 +164,7 @@ pub use http::hyper_pool::Http;
 #[cfg(feature = "tls")]
 pub use http::reqwest_pool::Http;
 pub use lease::{Lease, LeaseTimeLeft};
-pub use operation::{Deleted, Operation, Reply, Value, Written};
+pub use operation::{Counted, Deleted, Operation, Reply, Value, Written};
 pub use prefix_deletion::{PrefixDeletion, PrefixDeletionError};
 pub use principal::AuditPrincipal;
 pub use proto::request::item::Record;

@@ -1,6 +1,5 @@
 //! The operations of [`Client::batch`](crate::Client::batch) and the replies of all calls, as owned values.
 
-use crate::counter::Counted;
 use crate::fault::AttemptFailure;
 use bytes::Bytes;
 use operations::structure::EncodedStructureUpdate;
@@ -226,6 +225,18 @@ pub struct Written {
     pub revision: Revision,
     /// The value's length after the write, in bytes.
     pub length: u64,
+}
+
+/// A counter after an addition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Counted {
+    /// The sum.
+    pub value: i64,
+    /// The key's version after the write; 1 if the write created the key.
+    pub version: Version,
+    /// The shard's revision after the write.
+    pub revision: Revision,
 }
 
 /// A removal that took effect.

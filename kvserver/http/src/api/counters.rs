@@ -77,10 +77,10 @@ async fn add_to_counter(context: RequestContext<'_>) -> Result<Response, Problem
     if matches!(retry_key, Some(RetryKey::Stamped(_))) {
         return Err(Problem::bad_request("this request takes an idempotency-key, but no stamp"));
     }
-    // A node without a map does not know the level yet.
-    server.service.cluster_map()?;
     let (level, needed) = (server.service.level(), FormatLevel::TYPED_WRITES);
     if level < needed {
+        // A node without a map does not know the level yet.
+        server.service.cluster_map()?;
         return Err(problem::from_controller_error(&ControllerError::LevelTooLow { level, needed }));
     }
     let operation = Operation::WriteKey { key: &key, write: KeyWrite::Add(amount), expect };

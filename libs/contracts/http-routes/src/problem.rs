@@ -58,6 +58,8 @@ const CODES: &[&str] = &[
     "unsupported_media_type",
     "not_found",
     "version_mismatch",
+    "not_a_counter",
+    "counter_overflow",
     "key_too_large",
     "value_too_large",
     "batch_too_large",

@@ -356,7 +356,7 @@ async fn amplifying_commands_are_metered() {
     assert_eq!(memory.held_bytes(), 0);
 }
 
-/// A restore moves the deadline of each new layout, and needs level 4 only for these.
+/// A restore moves the deadline of each new layout, and needs level 4 only for these, and level 5 for a pinned head.
 #[test]
 fn restores_know_the_layouts() {
     for (line, length, level) in [
@@ -365,12 +365,19 @@ fn restores_know_the_layouts() {
         ("sadd k ~", 2_001, 4),
         ("rpush k ~", 70_000, 4),
         ("set k ~", 1 << 20, 4),
+        ("rpush k ~", 1, 5),
     ] {
         let (mut store, mut plan, key) =
             (FakeStore::default(), RedisRestorePlan::new("redis"), line.split(' ').nth(1).unwrap());
         store.run_stretched(line, length);
         store.run_stretched(&format!("expire {key} 10"), length);
         for ((_, key), value) in Arc::make_mut(&mut store.0) {
+            // As a cluster at that level writes it.
+            if level < 5
+                && let Some(unpinned) = value.strip_prefix(&operations::structure::PINNED_MARK)
+            {
+                *value = value.slice_ref(unpinned);
+            }
             let mut shifted = value.to_vec();
             plan.collect("redis", true, key, value);
             plan.shift_times("redis", key, &mut shifted, &RestoreGap::new(0..5_000, 0..0)).unwrap();

@@ -9,6 +9,7 @@ use crate::member_key::encode_member_key;
 use crate::reply::Reply;
 use bytes::Bytes;
 use client::ClusterTime;
+use operations::structure::PINNED_MARK;
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
@@ -92,17 +93,20 @@ fn the_order_is_cheap() {
     assert_eq!(run(&mut store, "object encoding h"), "hashtable");
     assert_eq!(run(&mut store, "hkeys h"), names.join(" "));
     store.run_command_line("hset h new v");
-    assert_eq!(head_of(&store, "h").len(), 17);
+    assert_eq!(head_of(&store, "h").len(), PINNED_MARK.len() + 17);
 }
 
-/// Until the upgrade is finished, a head has the released layout, and such a hash keeps it.
+/// Until the upgrade is finished, a head has the released layout, and such a hash never gets an order.
 #[test]
 fn older_hashes_stay_as_they_are() {
     let mut store = FakeStore::default();
     let unit = new_unit(&[split_command("hset h a 1 b 1")]);
-    store.commit_execution(store.execute_prepared(&unit, |view| view.has_large_layouts = false));
-    assert_eq!(run(&mut store, "hset h c 1; hdel h a; hvals h"), "1 1");
+    store.commit_execution(store.execute_prepared(&unit, |view| {
+        (view.has_large_layouts, view.has_typed_writes) = (false, false);
+    }));
     assert_eq!(head_of(&store, "h").len(), 17);
+    assert_eq!(run(&mut store, "hset h c 1; hdel h a; hvals h"), "1 1");
+    assert_eq!(head_of(&store, "h").len(), PINNED_MARK.len() + 17);
 }
 
 /// The layout is stable, and no reader takes the order for deadlines.
