@@ -8,7 +8,7 @@ use crate::settings::{
     CLIENT_AUTHORITY, LOGIN_TTL_MS, PROGRESS_INTERVAL_MS, PUBLIC_MEMBER_LIST, REQUEST_BYTES_MAX,
     RequestSizeLimit, TXN_OPS_MAX, TreePort, WATCH_BYTES_MAX,
 };
-use crate::shared_calls::SharedCalls;
+use crate::shared_queues::SharedCalls;
 use crate::status::Status;
 use access::etcd::{EtcdCallCredentials, EtcdLoginActivity, EtcdRights, EtcdUserClaim, KeyRangeAccess};
 use access::{MemoryAccount, MemoryClass, PermissionTarget, TokenMode};
@@ -108,7 +108,7 @@ impl EtcdEndpoint {
             response_memory: host.memory().account("etcd responses", MemoryClass::Read),
             monitoring: EtcdMonitoringState::default(),
             dismissed_clients: DismissedClients::default(),
-            shared_calls: SharedCalls::new(),
+            shared_calls: SharedCalls::default(),
             cluster_id: OnceLock::new(),
             served_revision: AtomicU64::new(0),
         }

@@ -1,10 +1,10 @@
 //! gRPC on one HTTP/2 connection. Its calls run in the connection's task, so replies that are ready together leave in one write.
 //! A call has a future of its own only if it cannot be [shared](shared).
 
+pub(crate) mod connection;
 mod shared;
 
 use crate::auth::admission::{ConnectionCredentials, MethodAdmission};
-use crate::authority::AuthorityMendingStream;
 use crate::endpoint::{Call, EtcdEndpoint};
 use crate::exchange::{Requests, ResponsePiece, ResponseSink, Responses};
 use crate::framing::Encoding;
@@ -19,13 +19,12 @@ use bytes::Bytes;
 use client::SharedWriteReply;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use futures_util::stream::{self, BoxStream, FuturesUnordered};
+use futures_util::stream::{self, BoxStream};
 use h2::server::SendResponse;
 use h2::{Ping, PingPong, RecvStream, SendStream};
 use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use service_host::{Connection, ConnectionAuth, Failure, OperationMetrics};
-use shared::CallsInTurns;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
@@ -41,13 +40,6 @@ pub(crate) const STATUS_HEADER: HeaderName = HeaderName::from_static("grpc-statu
 pub(crate) const MESSAGE_HEADER: HeaderName = HeaderName::from_static("grpc-message");
 
 const ESCAPED_IN_MESSAGE: &AsciiSet = &CONTROLS.add(b'%');
-
-const CALLS_MAX: u32 = 1 << 14;
-const HEADER_BYTES_MAX: u32 = 16 << 10;
-
-/// What a client may send before it is read, on one stream and on all.
-const STREAM_WINDOW_BYTES: u32 = 256 << 10;
-const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
 
 /// Pings keep an idle watch open, and find a dead client. A client also has this long to show its credentials.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
@@ -86,57 +78,6 @@ struct OpenCall<'a> {
 struct GrpcResponse<'a> {
     stream: Mutex<(SendResponse<Bytes>, Option<SendStream<Bytes>>)>,
     connection: &'a GrpcConnection,
-}
-
-pub(crate) async fn serve(endpoint: Arc<EtcdEndpoint>, mut socket: Connection) -> Result<(), Failure> {
-    if endpoint.sends_clients_away() && endpoint.dismissed_clients.take(socket.peer().ip()) {
-        return Ok(());
-    }
-    socket.outlast();
-    let shared = GrpcConnection::new(endpoint, &socket);
-    if let Some(last_stream) = serve_calls(&shared, &mut socket).await? {
-        shared.endpoint.dismissed_clients.dismiss(&mut socket, last_stream).await?;
-    }
-    Ok(())
-}
-
-/// Returns the id of the last stream that it has served, if the client must be [sent away](crate::cut_off).
-async fn serve_calls(shared: &GrpcConnection, socket: &mut Connection) -> Result<Option<u32>, Failure> {
-    // The host closes all other connections when the node is cut off.
-    let (began_cut_off, mut last_stream) = (shared.endpoint.sends_clients_away(), 0);
-    let handshake = h2::server::Builder::new()
-        .max_concurrent_streams(CALLS_MAX)
-        // A client that closes cancels all its calls at once.
-        .max_pending_accept_reset_streams(CALLS_MAX as usize)
-        .max_header_list_size(HEADER_BYTES_MAX)
-        .initial_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .handshake(AuthorityMendingStream::new(socket));
-    let mut connection = timeout(PING_INTERVAL, handshake).await??;
-    let mut liveness = pin!(shared.check_liveness(connection.ping_pong().expect("it is taken once")));
-    let (mut calls, mut stopping, mut is_stopping) =
-        (FuturesUnordered::<CallFuture<'_>>::new(), shared.endpoint.host.stopping(), false);
-    let mut in_turns = CallsInTurns::new(shared);
-    loop {
-        tokio::select! {
-            biased;
-            Some(()) = calls.next(), if !calls.is_empty() => {}
-            () = poll_fn(|context| in_turns.poll_outcomes(context)) => calls.extend(in_turns.take_futures()),
-            accepted = poll_fn(|context| shared.record_closed_windows(connection.poll_accept(context))) => {
-                let Some((request, response)) = accepted.transpose()? else { return Ok(None) };
-                if began_cut_off && shared.must_dismiss(request.uri().path()) {
-                    return Ok(Some(last_stream));
-                }
-                last_stream = response.stream_id().as_u32();
-                calls.extend(shared.open_call(request, response).and_then(|(call, request)| in_turns.begin(call, request)));
-            }
-            ended = &mut liveness => return ended.map(|()| None),
-            () = &mut stopping, if !is_stopping => {
-                is_stopping = true;
-                connection.graceful_shutdown();
-            }
-        }
-    }
 }
 
 /// The next piece of a body, whose room in the window is free again.

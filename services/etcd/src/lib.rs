@@ -36,6 +36,7 @@ mod pages;
 mod probes;
 mod settings;
 mod shared_calls;
+mod shared_queues;
 mod status;
 mod streamed_message;
 #[cfg(test)]
@@ -113,7 +114,7 @@ impl Service for Etcd {
                 Listener::self_authenticating_http(port.listener, Right::Read, gateway::routes(&endpoint))
                     .keep_port_open_when_cut_off()
                     .with_http2(endpoint.client_authority.clone(), move |_, connection| {
-                        grpc::serve(endpoint.clone(), connection)
+                        grpc::connection::serve(endpoint.clone(), connection)
                     });
             parts =
                 parts.listener(listener).task(Task::on_every_node(port.tree, background).survive_pauses());

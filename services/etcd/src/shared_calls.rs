@@ -10,16 +10,14 @@ use crate::endpoint::{Call, EtcdEndpoint};
 use crate::framing::{Encoding, check_transaction_parts, grpc_frame};
 use crate::kv;
 use crate::messages::{PutRequest, RangeRequest, TxnRequest};
-use crate::turns::TurnQueue;
+use crate::shared_queues::{OutcomeSender, TurnOutcome};
+use crate::turns::ExecuteTurn;
 use bytes::Bytes;
-use client::tree::{Tree, TreeEntry};
+use client::tree::Tree;
 use client::{SharedWrite, SharedWriteReply};
 use futures_util::TryFutureExt;
-use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
-use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::{Instant, timeout};
 
 /// How long one key, whose value may be on a failing disk, can delay the others of its turn.
@@ -44,56 +42,6 @@ pub(crate) enum SharedRequest {
     Txn(TxnRequest),
 }
 
-/// What a turn has done with a request.
-pub(crate) enum TurnOutcome {
-    /// A key's entry, and the tree's revision.
-    Read(TreeEntry, u64),
-    NotRead,
-    Written(SharedWriteReply),
-    /// The turn has ended without a word. A write may have taken effect.
-    Lost,
-}
-
-/// A request's number within its connection, and its outcome.
-pub(crate) type NumberedOutcome = (usize, TurnOutcome);
-
-/// Where the outcome of one request goes. It gets exactly one.
-pub(crate) struct OutcomeSender {
-    number: usize,
-    connection: Option<UnboundedSender<NumberedOutcome>>,
-}
-
-/// The turns of one port.
-pub(crate) struct SharedCalls {
-    reads: TurnQueue<EtcdEndpoint, (Bytes, OutcomeSender)>,
-    serializable_reads: TurnQueue<EtcdEndpoint, (Bytes, OutcomeSender)>,
-    writes: TurnQueue<EtcdEndpoint, (SharedWrite, OutcomeSender)>,
-    read_stalled_at: Mutex<Option<Instant>>,
-    /// How many turns have begun, and how many requests they had.
-    pub(crate) turn_count: AtomicU64,
-    pub(crate) request_count: AtomicU64,
-}
-
-impl SharedCalls {
-    pub(crate) fn new() -> Self {
-        Self {
-            reads: TurnQueue::new(|endpoint, reads| Box::pin(execute_reads(endpoint, reads, false))),
-            serializable_reads: TurnQueue::new(|endpoint, reads| {
-                Box::pin(execute_reads(endpoint, reads, true))
-            }),
-            writes: TurnQueue::new(|endpoint, writes| Box::pin(execute_writes(endpoint, writes))),
-            read_stalled_at: Mutex::new(None),
-            turn_count: AtomicU64::new(0),
-            request_count: AtomicU64::new(0),
-        }
-    }
-
-    fn count_turn(&self, requests: usize) {
-        self.turn_count.fetch_add(1, Relaxed);
-        self.request_count.fetch_add(requests as u64, Relaxed);
-    }
-}
-
 impl SharedMethod {
     /// Adds the request in `message` to a turn. `None` if its handler must serve it.
     pub(crate) fn try_share(
@@ -106,10 +54,17 @@ impl SharedMethod {
         let (write, request) = match self {
             Self::Range => {
                 let request: RangeRequest = Encoding::Protobuf.decode(message).ok()?;
-                let reads = if request.serializable { &turns.serializable_reads } else { &turns.reads };
+                let (reads, execute): (_, ExecuteTurn<_, _>) = match request.serializable {
+                    true => (&turns.serializable_reads, |endpoint, reads| {
+                        Box::pin(execute_reads(endpoint, reads, true))
+                    }),
+                    false => {
+                        (&turns.reads, |endpoint, reads| Box::pin(execute_reads(endpoint, reads, false)))
+                    }
+                };
                 let is_shared = kv::shared::may_look_up(call, &request)
                     && turns.read_stalled_at.lock().is_none_or(|at| at.elapsed() >= RECOVERY_TIME)
-                    && reads.try_push(endpoint, || (request.key.clone(), sender()));
+                    && reads.try_push((endpoint, execute), || (request.key.clone(), sender()));
                 return is_shared.then_some(SharedRequest::Range(request));
             }
             Self::Put => {
@@ -122,7 +77,8 @@ impl SharedMethod {
                 (kv::shared::prepare_txn(call, &request)?, SharedRequest::Txn(request))
             }
         };
-        turns.writes.try_push(endpoint, || (write, sender())).then_some(request)
+        let execute: ExecuteTurn<_, _> = |endpoint, writes| Box::pin(execute_writes(endpoint, writes));
+        turns.writes.try_push((endpoint, execute), || (write, sender())).then_some(request)
     }
 }
 
@@ -141,29 +97,6 @@ impl SharedRequest {
             }
             _ => None,
         }
-    }
-}
-
-impl OutcomeSender {
-    pub(crate) fn new(number: usize, connection: UnboundedSender<NumberedOutcome>) -> Self {
-        Self { number, connection: Some(connection) }
-    }
-
-    fn is_abandoned(&self) -> bool {
-        self.connection.as_ref().is_none_or(UnboundedSender::is_closed)
-    }
-
-    fn send(&mut self, outcome: TurnOutcome) {
-        if let Some(connection) = self.connection.take() {
-            // A connection that has closed needs none.
-            drop(connection.send((self.number, outcome)));
-        }
-    }
-}
-
-impl Drop for OutcomeSender {
-    fn drop(&mut self) {
-        self.send(TurnOutcome::Lost);
     }
 }
 

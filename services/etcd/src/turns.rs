@@ -17,11 +17,11 @@ const TURNS_MAX: usize = 4;
 /// How long a turn holds back a smaller one: a few local round trips.
 const HOLD_TIME_MAX: Duration = Duration::from_millis(20);
 
-type ExecuteTurn<C, R> = for<'a> fn(&'a C, Vec<R>) -> BoxFuture<'a, ()>;
+/// Executes a turn's requests with a context `C`.
+pub(crate) type ExecuteTurn<C, R> = for<'a> fn(&'a C, Vec<R>) -> BoxFuture<'a, ()>;
 
-/// The requests `R` that wait for a turn, which executes them with a context `C`.
-pub(crate) struct TurnQueue<C, R> {
-    execute: ExecuteTurn<C, R>,
+/// The requests `R` that wait for a turn, which executes them together.
+pub(crate) struct TurnQueue<R> {
     state: Arc<Mutex<TurnState<R>>>,
 }
 
@@ -43,14 +43,21 @@ struct Turn<C: Send + Sync + 'static, R: Send + 'static> {
     ahead: Option<usize>,
 }
 
-impl<C: Send + Sync + 'static, R: Send + 'static> TurnQueue<C, R> {
-    pub(crate) fn new(execute: ExecuteTurn<C, R>) -> Self {
+impl<R> Default for TurnQueue<R> {
+    fn default() -> Self {
         let state = TurnState { waiting: Vec::new(), turns: 0, is_gathering: false, ahead: 0 };
-        Self { execute, state: Arc::new(Mutex::new(state)) }
+        Self { state: Arc::new(Mutex::new(state)) }
     }
+}
 
-    /// Adds the request that `request` makes, and returns true; or false if the turns are full or have stalled.
-    pub(crate) fn try_push(&self, context: &Arc<C>, request: impl FnOnce() -> R) -> bool {
+impl<R: Send + 'static> TurnQueue<R> {
+    /// Adds the request that `request` makes, and returns true; or false if the turns are full or have stalled. All requests
+    /// must name the same `context` and `execute`.
+    pub(crate) fn try_push<C: Send + Sync + 'static>(
+        &self,
+        (context, execute): (&Arc<C>, ExecuteTurn<C, R>),
+        request: impl FnOnce() -> R,
+    ) -> bool {
         let mut state = self.state.lock();
         if state.waiting.len() == TURN_REQUESTS_MAX || (state.turns == TURNS_MAX && !state.is_gathering) {
             return false;
@@ -59,7 +66,7 @@ impl<C: Send + Sync + 'static, R: Send + 'static> TurnQueue<C, R> {
         let is_due = state.begin_turn_if_due();
         drop(state);
         if is_due {
-            Turn::spawn(context, self.execute, &self.state);
+            Turn::spawn(context, execute, &self.state);
         }
         true
     }
@@ -131,18 +138,19 @@ mod tests {
     /// When each turn began, in ms, and its size. A request is the time that its turn takes.
     struct TurnLog(Instant, Mutex<Vec<(u128, usize)>>);
 
-    fn new_queue() -> (TurnQueue<TurnLog, u64>, Arc<TurnLog>) {
-        let queue = TurnQueue::new(|log: &TurnLog, requests: Vec<u64>| {
-            log.1.lock().push((log.0.elapsed().as_millis(), requests.len()));
-            assert!(requests[0] > 0, "this turn fails");
-            Box::pin(sleep(Duration::from_millis(requests[0])))
-        });
-        (queue, Arc::new(TurnLog(Instant::now(), Mutex::default())))
+    fn execute(log: &TurnLog, requests: Vec<u64>) -> BoxFuture<'_, ()> {
+        log.1.lock().push((log.0.elapsed().as_millis(), requests.len()));
+        assert!(requests[0] > 0, "this turn fails");
+        Box::pin(sleep(Duration::from_millis(requests[0])))
+    }
+
+    fn new_queue() -> (TurnQueue<u64>, Arc<TurnLog>) {
+        (TurnQueue::default(), Arc::new(TurnLog(Instant::now(), Mutex::default())))
     }
 
     /// Pushes `count` requests whose turn takes `ms`, and waits a millisecond. Returns how many were taken.
-    async fn push((queue, log): &(TurnQueue<TurnLog, u64>, Arc<TurnLog>), count: usize, ms: u64) -> usize {
-        let taken = (0..count).filter(|_| queue.try_push(log, || ms)).count();
+    async fn push((queue, log): &(TurnQueue<u64>, Arc<TurnLog>), count: usize, ms: u64) -> usize {
+        let taken = (0..count).filter(|_| queue.try_push((log, execute), || ms)).count();
         sleep(Duration::from_millis(1)).await;
         taken
     }

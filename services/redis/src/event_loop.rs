@@ -216,7 +216,7 @@ impl EventLoop {
                 self.free_slots.push(index);
                 continue;
             };
-            if let [outcome @ SharedCommandOutcome::Unsettled(_)] = outcomes {
+            if let [outcome @ SharedCommandOutcome::Unsettled(..)] = outcomes {
                 let write =
                     (commands[0].clone(), std::mem::replace(outcome, SharedCommandOutcome::NotExecuted));
                 *membership = Some(self.batches.settle((batch.key, batch.began), index, write));

@@ -243,7 +243,7 @@ impl CommandEngine {
                 }
                 Ok(LaneOutcome::Sent(sent)) => {
                     let (commands, mut outcomes) = *sent;
-                    match outcomes.remove(0).settle(&commands.requests[0], has_departed.clone()).await {
+                    match outcomes.remove(0).settle(has_departed.clone()).await {
                         Some(reply) => return Ok(Some(vec![reply])),
                         None => (commands, None),
                     }

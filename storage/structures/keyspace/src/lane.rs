@@ -14,6 +14,7 @@ mod evaluation;
 mod growth;
 mod prewrite;
 mod speculation;
+mod stall;
 mod stamp;
 mod typed_batch;
 
@@ -35,13 +36,13 @@ use commit::{BatchCommitter, CommitOutcome};
 use evaluation::{BatchEvaluator, EvaluationOutcome, UncommittedBatch};
 use proto::GroupId;
 use speculation::SpeculationPolicy;
+use stall::reporting_stall;
 use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use typed_batch::{TypedBatch, TypedOutcomes};
 
 /// The backoff step after a conflict, multiplied by a random number up to the conflict count.
@@ -483,30 +484,5 @@ fn remove_abandoned(units: &mut VecDeque<AtomicWriteRequest>) {
             Some(unit) if unit.commands.is_shared => unit.return_to_caller(None),
             _ => {}
         }
-    }
-}
-
-/// Awaits a write, and calls `on_stall` if it takes so long that later units must not wait for it.
-async fn reporting_stall<T>(write: impl Future<Output = T>, on_stall: &mut (dyn FnMut() + Send)) -> T {
-    let mut write = pin!(write);
-    if let Ok(output) = timeout(STALL_TIME, &mut write).await {
-        return output;
-    }
-    on_stall();
-    write.await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A slow write of reservations frees the lane after the stall time, and is not cancelled.
-    #[tokio::test(start_paused = true)]
-    async fn slow_reservations_free_the_lane() {
-        let (begun, mut stalls) = (Instant::now(), Vec::new());
-        for time in [STALL_TIME / 2, 5 * STALL_TIME] {
-            reporting_stall(sleep(time), &mut || stalls.push(begun.elapsed())).await;
-        }
-        assert_eq!((stalls, begun.elapsed()), (vec![3 * STALL_TIME / 2], 11 * STALL_TIME / 2));
     }
 }

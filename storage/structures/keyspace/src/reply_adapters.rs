@@ -129,10 +129,10 @@ impl CommandEngine {
         has_departed: Option<Arc<AtomicBool>>,
     ) -> Vec<Option<BasicReply>> {
         let has_departed = has_departed.unwrap_or_default();
-        let outcomes = self.execute_shared_batch(key, (commands.clone(), 1), has_departed.clone()).await;
+        let outcomes = self.execute_shared_batch(key, (commands, 1), has_departed.clone()).await;
         let mut replies = Vec::with_capacity(outcomes.len());
-        for (command, outcome) in commands.iter().zip(outcomes) {
-            replies.push(outcome.settle(command, Some(has_departed.clone())).await.map(BasicReply::from));
+        for outcome in outcomes {
+            replies.push(outcome.settle(Some(has_departed.clone())).await.map(BasicReply::from));
         }
         replies
     }

@@ -2,8 +2,6 @@
 
 use crate::reply::Reply;
 use crate::store::cluster_error_reply;
-use crate::typed_write::reply_to_typed_write;
-use crate::unit::ValidatedCommand;
 use client::SharedWriteReply;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -18,17 +16,17 @@ pub enum SharedCommandOutcome {
     /// It has had no effect, and its client executes it alone.
     NotExecuted,
     /// Its client must [retry](Self::settle) this write, so that the others need not wait for that.
-    Unsettled(SharedWriteReply),
+    Unsettled(SharedWriteReply, fn(i64) -> Reply),
 }
 
 impl SharedCommandOutcome {
-    /// That of a command which was sent as a put or a typed write.
-    pub(crate) fn from_write(command: &ValidatedCommand, reply: SharedWriteReply) -> Self {
+    /// That of a command which was sent as a put or a typed write. `to_reply` takes the latter's result.
+    pub(crate) fn from_write(reply: SharedWriteReply, to_reply: fn(i64) -> Reply) -> Self {
         match reply {
             SharedWriteReply::Written => Self::Answered(Reply::OK),
-            SharedWriteReply::Counted(result) => Self::Answered(reply_to_typed_write(command, result)),
+            SharedWriteReply::Counted(result) => Self::Answered(to_reply(result)),
             SharedWriteReply::NotExecuted | SharedWriteReply::Declined(_) => Self::NotExecuted,
-            SharedWriteReply::Unsettled(_) => Self::Unsettled(reply),
+            SharedWriteReply::Unsettled(_) => Self::Unsettled(reply, to_reply),
             SharedWriteReply::Unknown(error) => Self::Answered(cluster_error_reply(&error)),
             other => unreachable!("no command was sent as a write with the reply {other:?}"),
         }
@@ -39,14 +37,12 @@ impl SharedCommandOutcome {
         if let Self::Answered(reply) = self { Some(reply) } else { None }
     }
 
-    /// Retries an unsettled `command` unless `has_departed` is set, and returns its reply; `None` if it has had no effect.
-    pub async fn settle(
-        self,
-        command: &ValidatedCommand,
-        has_departed: Option<Arc<AtomicBool>>,
-    ) -> Option<Reply> {
+    /// Retries an unsettled write unless `has_departed` is set, and returns its reply; `None` if it has had no effect.
+    pub async fn settle(self, has_departed: Option<Arc<AtomicBool>>) -> Option<Reply> {
         let settled = match self {
-            Self::Unsettled(write) => Self::from_write(command, Box::pin(write.settle(has_departed)).await),
+            Self::Unsettled(write, to_reply) => {
+                Self::from_write(Box::pin(write.settle(has_departed)).await, to_reply)
+            }
             settled => settled,
         };
         if let Self::Answered(reply) = settled { Some(reply) } else { None }

@@ -72,9 +72,9 @@ impl<'a> TypedWrite<'a> {
     }
 }
 
-/// The reply to a command whose typed write has had this result.
-pub(crate) fn reply_to_typed_write(command: &ValidatedCommand, result: i64) -> Reply {
-    if command.spec.name == "hmset" { Reply::OK } else { Reply::Integer(result) }
+/// What turns the result of a command's typed write into its reply.
+pub(crate) fn typed_write_reply(command: &ValidatedCommand) -> fn(i64) -> Reply {
+    if command.spec.name == "hmset" { |_| Reply::OK } else { Reply::Integer }
 }
 
 #[cfg(test)]

@@ -110,7 +110,7 @@ impl CommandEngine {
         });
         let replies =
             self.store.database_client(db).try_write_together(puts.collect(), vec![has_departed]).await;
-        sets.iter().zip(replies).map(|(set, reply)| SharedCommandOutcome::from_write(set, reply)).collect()
+        replies.into_iter().map(|reply| SharedCommandOutcome::from_write(reply, Reply::Integer)).collect()
     }
 
     async fn try_shared_gets(&self, gets: &[ValidatedCommand]) -> Option<Vec<Option<Reply>>> {

@@ -4,9 +4,9 @@
 //! and again. Each takes effect or not by itself, and what has had no effect is evaluated as usual.
 
 use super::context::LaneContext;
-use super::reporting_stall;
+use super::stall::reporting_stall;
 use crate::shared_outcome::SharedCommandOutcome;
-use crate::typed_write::TypedWrite;
+use crate::typed_write::{TypedWrite, typed_write_reply};
 use crate::unit::{AtomicWriteRequest, ValidatedCommand};
 use client::{Error, SharedWrite, SharedWriteReply};
 use operations::DeclineReason;
@@ -78,7 +78,8 @@ impl<'a> TypedBatch<'a> {
             other => matches!(other, SharedWriteReply::NotExecuted),
         });
         let outcomes = self.writes.iter().zip(replies);
-        let outcomes = outcomes.map(|((command, _), reply)| SharedCommandOutcome::from_write(command, reply));
+        let outcomes = outcomes
+            .map(|((command, _), reply)| SharedCommandOutcome::from_write(reply, typed_write_reply(command)));
         Ok(Some(TypedOutcomes { outcomes: outcomes.collect(), has_success: executed > 0, has_refusal }))
     }
 }

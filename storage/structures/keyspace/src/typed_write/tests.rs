@@ -28,7 +28,7 @@ fn run_both_ways(store: &mut FakeStore, line: &str) -> bool {
         return false;
     }
     let Ok(effect) = update.evaluate(&key, head, &|item| find(item).map(Bytes::len)) else { return false };
-    assert_eq!(reply_to_typed_write(command, effect.result), reply, "{line}");
+    assert_eq!(typed_write_reply(command)(effect.result), reply, "{line}");
     let records = Arc::make_mut(&mut typed.0);
     records.extend(effect.items.into_iter().map(|(item, value)| ((0, item), Bytes::copy_from_slice(value))));
     records.insert((0, key.clone()), effect.head.into());
