@@ -14,7 +14,9 @@ mod transaction_batcher;
 use crate::directory::{NodePreference, NodeRouter, TriedNodes};
 use crate::fault::{AttemptFailure, AttemptFailureCause};
 use crate::isolation::{InflightLimit, OperationScope};
-use crate::lane::{AttemptReply, CallAttempt, NodeSendQueue, SendCondition, SharedClientContext};
+use crate::lane::{
+    AttemptReply, CallAttempt, NodeSendQueue, SendCondition, SharedClientContext, total_failure,
+};
 use crate::operation::{AnyOperationReply, Operation};
 use crate::principal::AuditPrincipal;
 use crate::read_your_writes::{LatestWriteTracker, ReadAfterWriteWatermark};
@@ -352,8 +354,11 @@ impl<'c> RetryingCall<'c> {
         };
         let queue = own.as_ref().map_or(reads.as_ref().unwrap_or(&lane), |(_, own, _)| own);
         let result = self.send_attempt(queue, scope.filter(|_| own.is_none()), ticket).await;
-        if let Some((scope, _, began)) = own {
-            let is_answered = result.as_ref().err().is_none_or(AttemptFailure::is_state_machine_result);
+        let failure = total_failure(&result);
+        if let Some((scope, _, began)) = own
+            && failure.is_none_or(|failure| failure.cause != AttemptFailureCause::Cancelled)
+        {
+            let is_answered = failure.is_none_or(AttemptFailure::is_state_machine_result);
             isolated.record_attempt(scope, is_answered, began.elapsed());
         }
         Some((aim, lane, result))
@@ -403,11 +408,14 @@ impl<'c> RetryingCall<'c> {
         self.current = None;
         match verdict {
             Ok(verdict) => verdict,
-            Err(_) if attempt.try_withdraw() => {
+            Err(_) if !attempt.try_withdraw() => Err(AttemptFailure::no_answer("sending stopped")),
+            Err(_) if self.send_condition.as_deref().is_some_and(SendCondition::is_cancelled) => {
+                Err(AttemptFailure::cancelled())
+            }
+            Err(_) => {
                 let is_late = Instant::now() >= self.deadline;
                 Err(AttemptFailure::not_sent(if is_late { "deadline passed" } else { "sending stopped" }))
             }
-            Err(_) => Err(AttemptFailure::no_answer("sending stopped")),
         }
     }
 

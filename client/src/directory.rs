@@ -273,7 +273,10 @@ impl NodeRouter {
             fault.code,
             Code::NotLeader { .. } | Code::NoLeader | Code::Timeout | Code::Unavailable | Code::Internal
         );
-        if let (true, NodePreference::Leader(group)) = (cannot_lead, aim) {
+        if let NodePreference::Leader(group) = aim
+            && cannot_lead
+            && fault.cause != AttemptFailureCause::Cancelled
+        {
             view.staleness = StaleViewEvidence::Misrouted;
             view.forget_leader(group, lane);
         }

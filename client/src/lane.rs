@@ -113,7 +113,11 @@ pub(crate) struct SendCondition {
 
 impl SendCondition {
     pub(crate) fn holds(&self, now: Instant) -> bool {
-        now < self.until && !self.cancel_flags.iter().any(|flag| flag.load(Ordering::Acquire))
+        now < self.until && !self.is_cancelled()
+    }
+
+    pub(crate) fn is_cancelled(&self) -> bool {
+        self.cancel_flags.iter().any(|flag| flag.load(Ordering::Acquire))
     }
 }
 
@@ -148,6 +152,18 @@ pub(crate) struct AttemptReply {
     pub(crate) answered: AnyOperationReply,
     /// The node forwarded part of the batch.
     pub(crate) forwarded: bool,
+}
+
+/// Why an attempt has achieved nothing: it has failed as a whole, or each of its writes has.
+pub(crate) fn total_failure(result: &AttemptResult) -> Option<&AttemptFailure> {
+    match result {
+        Ok(AttemptReply { answered: AnyOperationReply::Each(results), .. })
+            if results.iter().all(Result::is_err) =>
+        {
+            results.last()?.as_ref().err()
+        }
+        other => other.as_ref().err(),
+    }
 }
 
 #[derive(Debug)]

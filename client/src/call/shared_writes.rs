@@ -10,7 +10,7 @@
 use super::{CallOptions, RetryingCall, SharedCallState};
 use crate::fault::AttemptFailure;
 use crate::isolation::STALL_TIME;
-use crate::lane::{AttemptReply, SendCondition};
+use crate::lane::{SendCondition, total_failure};
 use crate::operation::{AnyBatchOperation, AnyOperationReply, Operation, Reply, panic_on_unexpected_reply};
 use crate::session::OpenWriteGuard;
 use crate::{Client, Error};
@@ -157,12 +157,10 @@ impl RetryingCall<'_> {
     async fn attempt_once(&mut self) -> Result<AnyOperationReply, AttemptFailure> {
         loop {
             let Some((aim, lane, result)) = self.attempt_within_limits(None).await else { continue };
-            match &result {
-                Ok(AttemptReply { forwarded: true, .. }) => {
-                    self.core.directory.mark_stale_if_forwarded(aim, &lane)
-                }
-                Ok(_) => {}
-                Err(fault) => drop(self.core.directory.update_view_after_failure(aim, &lane, fault)),
+            if let Some(fault) = total_failure(&result) {
+                self.core.directory.update_view_after_failure(aim, &lane, fault);
+            } else if result.as_ref().is_ok_and(|reply| reply.forwarded) {
+                self.core.directory.mark_stale_if_forwarded(aim, &lane);
             }
             return result.map(|reply| reply.answered);
         }

@@ -112,3 +112,19 @@ async fn retries_end_with_their_caller() {
         ));
     }
 }
+
+/// Callers that leave do not make the client doubt the leader.
+#[tokio::test(start_paused = true)]
+async fn a_cancelled_call_keeps_the_view() {
+    let network = Network::calm();
+    let client = network.client().await;
+    client.put("k", "v").await.expect("a calm network answers");
+    let views = network.state().views;
+    for _ in 0..3 {
+        sleep(Duration::from_millis(300)).await;
+        let replies = client.try_write_together(vec![put("k")], vec![Arc::new(AtomicBool::new(true))]).await;
+        assert!(matches!(replies[..], [SharedWriteReply::NotExecuted]), "{replies:?}");
+        client.put("k", "v").await.expect("a calm network answers");
+    }
+    assert_eq!((writes_of(&network, "k"), network.state().views), (4, views));
+}
