@@ -7,6 +7,8 @@ use crate::{Client, Error, Range, SharedWrite, SharedWriteReply};
 use bytes::Bytes;
 use common::sort::SortIndirect;
 use proto::{Code, Consistency};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use trees::layout::TreeRoot;
 use trees::{
     Comparison, Instruction, KeyCounterField, KeyRange, PART_BYTES, QueryKind, SPACE, STAGED_PARTS_MAX,
@@ -185,10 +187,15 @@ impl Tree {
         Some(SharedWrite::TreeCommand(self.root.clone(), bytes.into(), command.adds_data()))
     }
 
-    /// Sends independent commands as one call with one attempt, and returns their replies in input order.
+    /// Sends independent commands as one call with one attempt, and returns their replies in input order. None is sent after one of
+    /// the `cancel_flags` has been set.
     #[doc(hidden)]
-    pub async fn try_execute_together(&self, commands: Vec<SharedWrite>) -> Vec<SharedWriteReply> {
-        self.client.try_write_together(commands, Vec::new()).await
+    pub async fn try_execute_together(
+        &self,
+        commands: Vec<SharedWrite>,
+        cancel_flags: Vec<Arc<AtomicBool>>,
+    ) -> Vec<SharedWriteReply> {
+        self.client.try_write_together(commands, cancel_flags).await
     }
 
     /// The largest command that is sent whole. Over the network, it must also fit a request.

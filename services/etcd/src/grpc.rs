@@ -2,6 +2,8 @@
 //! A call has a future of its own only if it cannot be [shared](shared).
 
 pub(crate) mod connection;
+mod corked_socket;
+mod reset_flag;
 mod shared;
 
 use crate::auth::admission::{ConnectionCredentials, MethodAdmission};

@@ -10,13 +10,14 @@ use crate::endpoint::{Call, EtcdEndpoint};
 use crate::framing::{Encoding, check_transaction_parts, grpc_frame};
 use crate::kv;
 use crate::messages::{PutRequest, RangeRequest, TxnRequest};
-use crate::shared_queues::{OutcomeSender, TurnOutcome};
+use crate::shared_queues::{OutcomeSender, QueuedWrite, TurnOutcome};
 use crate::turns::ExecuteTurn;
 use bytes::Bytes;
+use client::SharedWriteReply;
 use client::tree::Tree;
-use client::{SharedWrite, SharedWriteReply};
 use futures_util::TryFutureExt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -49,6 +50,7 @@ impl SharedMethod {
         (endpoint, call): (&Arc<EtcdEndpoint>, &Call<'_>),
         message: Bytes,
         sender: impl FnOnce() -> OutcomeSender,
+        cancel_flag: impl FnOnce() -> Arc<AtomicBool>,
     ) -> Option<SharedRequest> {
         let turns = &endpoint.shared_calls;
         let (write, request) = match self {
@@ -78,7 +80,11 @@ impl SharedMethod {
             }
         };
         let execute: ExecuteTurn<_, _> = |endpoint, writes| Box::pin(execute_writes(endpoint, writes));
-        turns.writes.try_push((endpoint, execute), || (write, sender())).then_some(request)
+        let is_cancelled = cancel_flag();
+        turns
+            .writes
+            .try_push((endpoint, execute), || QueuedWrite { write, is_cancelled, sender: sender() })
+            .then_some(request)
     }
 }
 
@@ -123,10 +129,15 @@ async fn execute_reads(endpoint: &EtcdEndpoint, reads: Vec<(Bytes, OutcomeSender
     }
 }
 
-async fn execute_writes(endpoint: &EtcdEndpoint, writes: Vec<(SharedWrite, OutcomeSender)>) {
-    endpoint.shared_calls.count_turn(writes.len());
-    let (writes, senders): (Vec<_>, Vec<_>) = writes.into_iter().filter(|(_, it)| !it.is_abandoned()).unzip();
-    let replies = endpoint.host.traced("Txn", endpoint.tree.try_execute_together(writes)).await;
+async fn execute_writes(endpoint: &EtcdEndpoint, mut queued: Vec<QueuedWrite>) {
+    endpoint.shared_calls.count_turn(queued.len());
+    // A cancellation after this returns the whole turn to the handlers, unless it has been sent.
+    for mut cancelled in queued.extract_if(.., |it| it.is_cancelled.load(Ordering::Acquire)) {
+        cancelled.sender.send(TurnOutcome::Written(SharedWriteReply::NotExecuted));
+    }
+    let (writes, flags, senders): (_, _, Vec<_>) =
+        queued.into_iter().map(|it| (it.write, it.is_cancelled, it.sender)).collect();
+    let replies = endpoint.host.traced("Txn", endpoint.tree.try_execute_together(writes, flags)).await;
     for (mut sender, reply) in senders.into_iter().zip(replies) {
         sender.send(TurnOutcome::Written(reply));
     }

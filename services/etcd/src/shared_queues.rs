@@ -5,7 +5,8 @@ use bytes::Bytes;
 use client::tree::TreeEntry;
 use client::{SharedWrite, SharedWriteReply};
 use parking_lot::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::Instant;
 
@@ -28,12 +29,20 @@ pub(crate) struct OutcomeSender {
     connection: Option<UnboundedSender<NumberedOutcome>>,
 }
 
+/// A write that waits for its turn.
+pub(crate) struct QueuedWrite {
+    pub(crate) write: SharedWrite,
+    /// Set once its client has given up. That client may go on to write the key through another node.
+    pub(crate) is_cancelled: Arc<AtomicBool>,
+    pub(crate) sender: OutcomeSender,
+}
+
 /// The turns of one port.
 #[derive(Default)]
 pub(crate) struct SharedCalls {
     pub(crate) reads: TurnQueue<(Bytes, OutcomeSender)>,
     pub(crate) serializable_reads: TurnQueue<(Bytes, OutcomeSender)>,
-    pub(crate) writes: TurnQueue<(SharedWrite, OutcomeSender)>,
+    pub(crate) writes: TurnQueue<QueuedWrite>,
     pub(crate) read_stalled_at: Mutex<Option<Instant>>,
     /// How many turns have begun, and how many requests they had.
     pub(crate) turn_count: AtomicU64,
@@ -50,10 +59,6 @@ impl SharedCalls {
 impl OutcomeSender {
     pub(crate) fn new(number: usize, connection: UnboundedSender<NumberedOutcome>) -> Self {
         Self { number, connection: Some(connection) }
-    }
-
-    pub(crate) fn is_abandoned(&self) -> bool {
-        self.connection.as_ref().is_none_or(UnboundedSender::is_closed)
     }
 
     pub(crate) fn send(&mut self, outcome: TurnOutcome) {

@@ -22,6 +22,8 @@ const KEYS: u64 = 12;
 /// After this a client gives up on a node.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
+const SLOW_ROUND_TRIP: Duration = Duration::from_millis(15);
+
 type Keys = BTreeMap<String, String>;
 
 #[derive(Default)]
@@ -120,6 +122,11 @@ fn is_expiry(event: &Event) -> bool {
 async fn inject_faults(etcd: &mut EtcdCluster, load: &Workload, dice: &mut Dice) {
     let topology = etcd.cluster.patient_client().await.cluster().await.expect("it answers");
     let (end, shard) = (Instant::now() + Fault::test_duration(0), u64::from(topology.shard_of(b"{etcd}").0));
+    // A stalled read keeps reads out of turns for a while, so slow links also come before any stall.
+    load.await_progress().await;
+    etcd.network.slow_down(SLOW_ROUND_TRIP);
+    load.await_progress().await;
+    etcd.network.slow_down(Duration::ZERO);
     for round in 0.. {
         for fault in Fault::ALL {
             load.await_progress().await;
@@ -131,7 +138,7 @@ async fn inject_faults(etcd: &mut EtcdCluster, load: &Workload, dice: &mut Dice)
                 .await;
             etcd.cluster.move_shard(shard, 3 - group).await;
         }
-        etcd.network.slow_down(Duration::from_millis(15));
+        etcd.network.slow_down(SLOW_ROUND_TRIP);
         // Each election and each move has extended the leases.
         let expired_keys = load.expired_keys.get();
         until("a lease ends", async || load.expired_keys.get() > expired_keys).await;

@@ -1,11 +1,12 @@
 //! The task of a connection: it accepts calls, drives their futures, and answers those of each turn.
 
+use super::corked_socket::CorkedSocket;
 use super::shared::CallsInTurns;
 use super::{CallFuture, GrpcConnection, PING_INTERVAL};
 use crate::authority::AuthorityMendingStream;
 use crate::endpoint::EtcdEndpoint;
-use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use service_host::{Connection, Failure};
 use std::future::poll_fn;
 use std::pin::pin;
@@ -35,15 +36,17 @@ pub(crate) async fn serve(endpoint: Arc<EtcdEndpoint>, mut socket: Connection) -
 async fn serve_calls(shared: &GrpcConnection, socket: &mut Connection) -> Result<Option<u32>, Failure> {
     // The host closes all other connections when the node is cut off.
     let (began_cut_off, mut last_stream) = (shared.endpoint.sends_clients_away(), 0);
-    let handshake = h2::server::Builder::new()
+    let socket = CorkedSocket::new(socket);
+    let mut handshake = h2::server::Builder::new()
         .max_concurrent_streams(CALLS_MAX)
         // A client that closes cancels all its calls at once.
         .max_pending_accept_reset_streams(CALLS_MAX as usize)
         .max_header_list_size(HEADER_BYTES_MAX)
         .initial_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .handshake(AuthorityMendingStream::new(socket));
-    let mut connection = timeout(PING_INTERVAL, handshake).await??;
+        .handshake(AuthorityMendingStream::new(&socket));
+    let handshake = poll_fn(|context| socket.flush_after(handshake.poll_unpin(context), context));
+    let mut connection = timeout(PING_INTERVAL, handshake).await???;
     let mut liveness = pin!(shared.check_liveness(connection.ping_pong().expect("it is taken once")));
     let (mut calls, mut stopping, mut is_stopping) =
         (FuturesUnordered::<CallFuture<'_>>::new(), shared.endpoint.host.stopping(), false);
@@ -53,8 +56,10 @@ async fn serve_calls(shared: &GrpcConnection, socket: &mut Connection) -> Result
             biased;
             Some(()) = calls.next(), if !calls.is_empty() => {}
             () = poll_fn(|context| in_turns.poll_outcomes(context)) => calls.extend(in_turns.take_futures()),
-            accepted = poll_fn(|context| shared.record_closed_windows(connection.poll_accept(context))) => {
-                let Some((request, response)) = accepted.transpose()? else { return Ok(None) };
+            accepted = poll_fn(|context| {
+                shared.record_closed_windows(socket.flush_after(connection.poll_accept(context), context))
+            }) => {
+                let Some((request, response)) = accepted?.transpose()? else { return Ok(None) };
                 if began_cut_off && shared.must_dismiss(request.uri().path()) {
                     return Ok(Some(last_stream));
                 }

@@ -1,6 +1,7 @@
 //! A connection's calls that wait for a [turn](crate::shared_calls). They have no future: the connection answers all those of a turn
 //! at once, and then writes to its socket.
 
+use super::reset_flag::flag_on_reset;
 use super::{CallFuture, GrpcConnection, OpenCall, pieces, poll_piece};
 use crate::endpoint::Call;
 use crate::exchange::{ResponsePiece, ResponseSink};
@@ -87,7 +88,13 @@ impl<'a> CallsInTurns<'a> {
         let shared =
             whole_grpc_message(&piece).filter(|message| message.len() <= bytes_max).and_then(|message| {
                 let sender = || OutcomeSender::new(number, self.sender.clone());
-                method.try_share((endpoint, &Call::new(endpoint, &client, *peer, false)), message, sender)
+                let cancel_flag = || flag_on_reset(|context| call.response.poll_reset(context));
+                method.try_share(
+                    (endpoint, &Call::new(endpoint, &client, *peer, false)),
+                    message,
+                    sender,
+                    cancel_flag,
+                )
             });
         let Some(request) = shared else {
             return Some(call.serve_admitted(
