@@ -15,4 +15,5 @@ mod redis_scripts;
 mod redis_server_commands;
 mod redis_slow_log;
 mod redis_transactions;
+mod redis_typed_writes;
 mod redis_upgrade;

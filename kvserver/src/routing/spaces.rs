@@ -15,7 +15,7 @@ use common::btree::CollectBTree;
 use common::task::join_all;
 use kvserver_http::WriterIdentity;
 use kvserver_machine::{KvMachine, SpaceUsage};
-use operations::Operation;
+use operations::{KeyWrite, Operation};
 use proto::{
     Caller, ClusterMap, Code, Error, ErrorReason, GroupId, GroupKnownSpaces, NodeId, NodeState, Right,
     SpaceAccessMode, SpaceId, SpaceLimits, SpaceLookupStatus, Spaces, permit,
@@ -115,6 +115,8 @@ impl SpaceAdmissionRules {
                     ),
                 ))
             }
+            // Only its replica knows the length of a sum.
+            Operation::WriteKey { write: KeyWrite::Add(_), .. } => Ok(()),
             Operation::WriteKey { write, .. } => {
                 write.growth().map_or(Ok(()), |growth| self.check_value_size(growth.applied_to(0)))
             }

@@ -1,27 +1,19 @@
 //! Busy connections, whose commands share an event loop's batches and are evaluated on speculative reads.
 
-use crate::redis::redis_faults::FaultyRedisCluster;
-use crate::redis::redis_histories::exchange;
-use crate::support::{ClusterExt, RedisConnection, SecuredCluster, ShapeExt, one_node, start_redis, until};
+use crate::redis::redis_faults::statistic;
+use crate::support::{ClusterExt, RedisConnection, SecuredCluster, ShapeExt, one_node, start_redis};
 use futures_util::future::{join, join_all};
 use serde_json::json;
-use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::cell::Cell;
 use std::time::Duration;
 use tests::{Cluster, ProxiedPeerNetwork, Shape, rounds};
-use tokio::io::{AsyncWriteExt, BufReader};
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
 /// How many commands the node's event loops have answered. It closes `redis`.
 async fn event_loop_commands(redis: RedisConnection) -> u64 {
     statistic(redis, "event_loop_commands_processed:").await
-}
-
-async fn statistic(mut redis: RedisConnection, field: &str) -> u64 {
-    redis.send("INFO stats").await;
-    let line = redis.0.line_with(field).await;
-    line.trim_end().rsplit(':').next().and_then(|count| count.parse().ok()).expect("a count")
 }
 
 /// A new connection that an event loop serves.
@@ -198,104 +190,4 @@ async fn speculative_reads_are_never_shown() {
         is_over.set(true);
     };
     join(take_turns, join_all((0..3).map(keep_busy))).await;
-}
-
-/// One key that each command lengthens or counts up by one.
-#[derive(Default)]
-struct GrowingKey {
-    /// The replies.
-    numbers: RefCell<BTreeSet<usize>>,
-    uncertain: Cell<usize>,
-}
-
-/// Under kills, pauses and slow links, each increment and each push gets a number of its own above all earlier replies, each new field
-/// counts as new, and none is lost or applied twice. Some are typed writes, and those of a pipeline are evaluated in transactions.
-#[tokio::test(flavor = "multi_thread")]
-async fn counters_are_exact_under_faults() {
-    let (mut cluster, ports) = FaultyRedisCluster::start(Shape::default()).await;
-    let (keys, sent, is_over) = (<[GrowingKey; 3]>::default(), Cell::new(0), Cell::new(false));
-    let count = async |client: u16| {
-        let mut kept = None;
-        while !is_over.get() {
-            if kept.is_none() {
-                sleep(Duration::from_millis(20)).await;
-                kept = TcpStream::connect(ports.address(client % 3)).await.ok().map(BufReader::new);
-            }
-            let Some(connection) = &mut kept else { continue };
-            let id = sent.replace(sent.get() + 1);
-            let (key, command) = match id % 3 {
-                0 => (&keys[0], "INCR n".to_owned()),
-                1 => (&keys[1], format!("LPUSH list {id}")),
-                _ => (&keys[2], format!("HSET hash {id} v")),
-            };
-            let floor = key.numbers.borrow().last().copied().unwrap_or(0);
-            let pipelined = (client == 0 && id % 2 == 0).then(|| "SET other v".to_owned());
-            let replies = exchange(connection, &Vec::from_iter([command].into_iter().chain(pipelined))).await;
-            match replies[0].as_ref().map(|reply| reply[1..].parse::<usize>().unwrap()) {
-                Some(added) if id % 3 == 2 => assert!(added == 1 && key.numbers.borrow_mut().insert(id)),
-                Some(number) => assert!(
-                    number > floor && key.numbers.borrow_mut().insert(number),
-                    "{number} after {floor}"
-                ),
-                None => key.uncertain.update(|count| count + 1),
-            }
-            if replies.contains(&None) {
-                kept = None;
-            }
-        }
-    };
-    let faults = async {
-        cluster
-            .inflict_faults(rounds(1_000, 100), || keys.iter().map(|key| key.numbers.borrow().len()).sum())
-            .await;
-        is_over.set(true);
-    };
-    join(faults, join_all((0..12).map(count))).await;
-    let open = async |node| RedisConnection::open(&ports.address(node)).await;
-    for (key, command) in keys.iter().zip(["INCRBY n 0", "LLEN list", "HLEN hash"]) {
-        let (total, acknowledged) =
-            (open(0).await.integer(command).await as usize, key.numbers.borrow().len());
-        assert!(
-            (acknowledged..=acknowledged + key.uncertain.get()).contains(&total),
-            "{command}: {total} for {acknowledged}"
-        );
-    }
-    for field in ["event_loop_commands_processed:", "typed_writes_processed:"] {
-        let counts = join_all((0..3).map(async |node| statistic(open(node).await, field).await)).await;
-        assert!(counts.into_iter().sum::<u64>() > 0, "{field}");
-    }
-}
-
-/// A consumer at one node keeps getting the items in order, while producers at another push without pause. Their typed writes never
-/// lose a race, so it must reserve the list.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_consumer_is_not_starved_by_typed_writes() {
-    let (_cluster, ports) = start_redis(Shape::default()).await;
-    let (items, is_over) = (RefCell::new(BTreeMap::new()), Cell::new(false));
-    let produce = async |producer: usize| {
-        let mut redis = RedisConnection::open(&ports.address(0)).await;
-        redis.call_until("SET warm up", "+OK").await;
-        for number in (0_usize..).take_while(|_| !is_over.get()) {
-            redis.integer(&format!("RPUSH queue {producer}:{number}")).await;
-        }
-    };
-    let consume = async {
-        let mut redis = RedisConnection::open(&ports.address(1)).await;
-        let has_typed_writes = async || {
-            statistic(RedisConnection::open(&ports.address(0)).await, "typed_writes_processed:").await > 0
-        };
-        until("the producers are busy", has_typed_writes).await;
-        for _ in 0..rounds(100, 20) {
-            let item = redis.call("LPOP queue").await;
-            let Some((producer, number)) = item.split_once(':') else {
-                assert_eq!(item, "$-1");
-                continue;
-            };
-            let last = items.borrow_mut().insert(producer.to_owned(), number.parse::<usize>().unwrap());
-            assert_eq!(number, last.map_or(0, |last| last + 1).to_string());
-        }
-        is_over.set(true);
-    };
-    join(consume, join_all((0..8).map(produce))).await;
-    assert!(!items.borrow().is_empty());
 }

@@ -38,12 +38,21 @@ async fn check_under_faults(groups: u32) {
     };
     let (writing, acknowledged) = (Cell::new(0), RefCell::new(BTreeSet::new()));
     let faults = async {
-        cluster.inflict_faults(rounds(100, 30), || load.succeeded.get()).await;
+        cluster
+            .inflict_faults((&load.ports, "event_loop_commands_processed:"), rounds(100, 30), || {
+                load.succeeded.get()
+            })
+            .await;
         load.is_over.set(true);
     };
     let clients = join_all((0..2 * NODES).map(|client| load.record_history(client % NODES)));
-    let ((), _, (), gaps) =
-        tokio::join!(faults, clients, load.write_rounds(&writing, &acknowledged), load.find_gaps(&writing));
+    let ((), _, (), (), gaps) = tokio::join!(
+        faults,
+        clients,
+        load.record_shared_sets(),
+        load.write_rounds(&writing, &acknowledged),
+        load.find_gaps(&writing)
+    );
     assert_eq!(check(&load.recorder.history(), &Limits::default()), Verdict::Linearizable);
     assert!(!acknowledged.borrow().is_empty());
     assert_eq!(acknowledged.borrow().intersection(&gaps).next(), None, "a round took effect out of order");
@@ -93,6 +102,26 @@ impl RedisWorkload {
                     None => ticket.fail(),
                 }
             }
+        }
+    }
+
+    /// Sends single `SET`s on several connections to one node at once, so that they share a call.
+    async fn record_shared_sets(&self) {
+        let set = async |kept: &mut Option<BufReader<TcpStream>>| {
+            let Some(connection) = kept else { return *kept = self.connect(0).await };
+            let id = self.next_id.replace(self.next_id.get() + 1);
+            let key = format!("k{}", id % KEYS as u64);
+            let ticket = self.recorder.invoke(id, Operation::put(&key, id.to_string()));
+            if exchange(connection, &[format!("SET {key} {id}")]).await[0].is_some() {
+                return ticket.ok(Answer::Written { version: None });
+            }
+            ticket.info();
+            *kept = None;
+        };
+        let mut connections = [None, None, None, None];
+        while !self.is_over.get() {
+            sleep(Duration::from_millis(rounds(0, 30))).await;
+            join_all(connections.iter_mut().map(set)).await;
         }
     }
 

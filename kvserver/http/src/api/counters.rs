@@ -1,6 +1,6 @@
 //! `POST /v1/counters/{key}`: adds to the integer that a key holds, in one log command.
 
-use crate::api::error_responses::{GROUP_ERRORS, INSUFFICIENT_STORAGE, PRECONDITION_FAILED};
+use crate::api::error_responses::{GROUP_ERRORS, INSUFFICIENT_STORAGE, PRECONDITION_FAILED, TOO_LARGE};
 use crate::api::headers;
 use crate::api::keys::{NEW_KEY, add_version_headers, parse_path_key, written_status};
 use crate::api::parameters::{self, IDEMPOTENCY_KEY_PARAMETER, IF_MATCH, IF_NONE_MATCH, TIMEOUT};
@@ -36,7 +36,7 @@ pub(super) fn routes() -> Vec<Route> {
         )
         .with_parameters(&[NEW_KEY, AMOUNT, TIMEOUT, IF_MATCH, IF_NONE_MATCH, IDEMPOTENCY_KEY_PARAMETER])
         .with_responses(&[counted(200, "The counter was changed."), counted(201, "The counter was created.")])
-        .with_responses(&[NOT_COUNTED, PRECONDITION_FAILED, INSUFFICIENT_STORAGE])
+        .with_responses(&[NOT_COUNTED, PRECONDITION_FAILED, TOO_LARGE, INSUFFICIENT_STORAGE])
         .with_responses(GROUP_ERRORS);
     vec![
         Route::new(POST, "/v1/counters/{**key}", Keys(Right::Write), limited_handler(add_to_counter))

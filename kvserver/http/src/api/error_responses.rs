@@ -95,7 +95,7 @@ pub(super) const TOKEN_NAME_USED: ResponseDoc =
     problem_doc(412, "TokenNameUsed", "There is a token of this name: `version_mismatch`.", &[ETAG, VERSION]);
 pub(super) const LEASE_ENDED: ResponseDoc =
     problem_doc(412, "LeaseEnded", "A lease has ended or never was: `lease_ended`. Nothing was done.", &[]);
-const TOO_LARGE: ResponseDoc = problem_doc(
+pub(super) const TOO_LARGE: ResponseDoc = problem_doc(
     413,
     "TooLarge",
     "The value or batch exceeds its limit: `value_too_large`, `batch_too_large`.",

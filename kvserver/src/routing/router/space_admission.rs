@@ -8,6 +8,7 @@ use crate::replica::Replica;
 use crate::request::{BatchRoutingOptions, RoutedReplies};
 use crate::routing::spaces::{SpaceAdmissionRules, UsageRefreshAwaitedNodes};
 use kvserver_machine::{KvMachine, SpaceUsage};
+use operations::structure::{RESERVATION_PREFIX, RESERVATION_VALUE_BYTES};
 use operations::{Item, KeyWrite, Operation, ValueLengthChange};
 use proto::{ClusterMap, Code, Error, ShardState, SpaceId, SpaceLimits, SpaceLookupStatus};
 use raftstore::sleep_aligned;
@@ -146,6 +147,11 @@ fn check_space_limits(
         let is_served = matches!(machine.lifecycle(shard), ShardState::Serving { .. });
         if !is_served || item.stamp.is_some_and(|stamp| machine.has_answered(shard, &stamp)) {
             return Ok(());
+        }
+        // Without room for a reservation, a transaction on this key would lose every race against such updates.
+        if matches!(item.operation, Operation::UpdateStructure(_)) {
+            let bytes = (RESERVATION_PREFIX.len() + key.len() + RESERVATION_VALUE_BYTES) as u64;
+            rules.check_quota(held, SpaceUsage { keys: 1, bytes })?;
         }
         let present = machine.value_length(shard, space, key);
         let length = growth.applied_to(present.unwrap_or_default());

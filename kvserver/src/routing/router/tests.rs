@@ -108,7 +108,7 @@ async fn node(
         reply_windows: Default::default(),
         traceless: NodesWithoutTracing::default(),
         authenticator: Arc::default(),
-        limits: Limits { key_bytes_max: KEY_BYTES_MAX, value_bytes_max: 100, batch_bytes_max: 1_000 },
+        limits: Limits { key_bytes_max: KEY_BYTES_MAX, value_bytes_max: 4_096, batch_bytes_max: 1_000 },
         payload_bytes_max: 1 << 20,
         touch_max: Duration::from_millis(1_500),
         stopping: AtomicBool::new(false),
@@ -119,7 +119,7 @@ async fn node(
 
 const BOUNDS: ReplicaSizeLimits = ReplicaSizeLimits {
     shards: SHARDS,
-    value_bytes_max: 100,
+    value_bytes_max: 4_096,
     answer_bytes_max: 1 << 20,
     history_bytes_max: 1 << 10,
 };
@@ -302,7 +302,9 @@ fn scan() -> Item<'static> {
 fn version_or_error(answer: &EncodedReply) -> Result<u64, (Code, FailureOutcome)> {
     match answer.decode() {
         Ok(
-            Reply::Written { version: Version(version), .. } | Reply::Value { version: Version(version), .. },
+            Reply::Written { version: Version(version), .. }
+            | Reply::Value { version: Version(version), .. }
+            | Reply::Counted { version: Version(version), .. },
         ) => Ok(version),
         Ok(other) => panic!("{other:?}"),
         Err(error) => Err((error.code, error.outcome)),

@@ -30,6 +30,9 @@ pub const PINNED_BYTES_MAX: usize = 2_112;
 /// An update yields to the key that consists of this prefix and its head's key.
 pub const RESERVATION_PREFIX: &[u8] = b"lane/reserved/";
 
+/// The length of a reservation's value, which names its holder.
+pub const RESERVATION_VALUE_BYTES: usize = 8;
+
 /// The most elements or fields in one update.
 pub const ITEMS_MAX: usize = 64;
 

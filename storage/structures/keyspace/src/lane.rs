@@ -69,6 +69,9 @@ const BATCH_CONFLICTS_MIN: u32 = 2 * BATCH_CONFLICTS_BEFORE_RESERVING;
 const ISOLATED_CONFLICTS_MIN: u32 = 4;
 const CONFLICT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How many executed typed writes can make up for later refusals.
+const TYPED_SURPLUS_MAX: usize = 64;
+
 const CONTENDED: Reply = Reply::Error(Cow::Borrowed("TRYAGAIN other clients change these keys all the time"));
 
 /// Why a lane returns a unit unexecuted. None of it has taken effect.
@@ -90,6 +93,8 @@ pub(crate) struct WriteLaneExecutor {
     speculation: SpeculationPolicy,
     /// Typed writes are a guess too: that the state machine will not decline them.
     typed_writes: SpeculationPolicy,
+    /// How many more were executed than refused. One client whose commands are always refused must not turn them off for all.
+    typed_surplus: usize,
     /// When a batch has last lost so many races that it reserved its keys.
     starved_at: Option<Instant>,
 }
@@ -142,8 +147,17 @@ impl WriteLaneExecutor {
         only_group: Option<GroupId>,
     ) -> Self {
         let reservations = HeldKeyReservations::new(context.store.clone());
-        let (speculation, typed_writes) = Default::default();
-        Self { context, schedule, only_group, reservations, speculation, typed_writes, starved_at: None }
+        let (speculation, typed_writes, typed_surplus, starved_at) = Default::default();
+        Self {
+            context,
+            schedule,
+            only_group,
+            reservations,
+            speculation,
+            typed_writes,
+            typed_surplus,
+            starved_at,
+        }
     }
 
     /// Executes units, batching as many as fit into one transaction, and returns those that it did not execute. `known` was
@@ -313,14 +327,15 @@ impl WriteLaneExecutor {
         let batch =
             batch.filter(|_| attempts.conflicts > 0 || self.typed_writes.begin_attempt(Instant::now()));
         let Some(batch) = batch else { return Ok(None) };
-        let Some(TypedOutcomes { outcomes, has_refusal, has_success }) = batch.execute(on_stall).await?
-        else {
+        let Some(TypedOutcomes { outcomes, executed, refused }) = batch.execute(on_stall).await? else {
             return Ok(None);
         };
-        attempts.conflicts_before_typed = if has_refusal { u32::MAX } else { attempts.conflicts + 1 };
-        if has_refusal {
+        attempts.conflicts_before_typed = if refused > 0 { u32::MAX } else { attempts.conflicts + 1 };
+        let surplus = (self.typed_surplus + executed).checked_sub(refused);
+        self.typed_surplus = surplus.unwrap_or(0).min(TYPED_SURPLUS_MAX);
+        if surplus.is_none() {
             self.typed_writes.record_miss();
-        } else if has_success {
+        } else if executed > 0 {
             self.typed_writes.record_commit(Instant::now(), true);
             self.speculation.record_commit(Instant::now(), false);
         }

@@ -6,11 +6,12 @@
 //! it has read, so a reservation that expires, is not written, or is ignored by an older node costs only an attempt.
 
 use crate::budget::MemoryCharge;
+use crate::quota::is_quota_refusal;
 use crate::read_cache::{ReadRequest, ReadResult, StoreKey};
 use crate::store::RedisStore;
 use client::{Error, Transaction, WritePrecondition};
 use common::btree::CollectBTree;
-use operations::structure::RESERVATION_PREFIX as PREFIX;
+use operations::structure::{RESERVATION_PREFIX as PREFIX, RESERVATION_VALUE_BYTES};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -30,8 +31,14 @@ pub(crate) const RESERVED_HEADS_MAX: usize = 2_048;
 #[derive(Clone, Debug)]
 pub(crate) struct HeldKeyReservations {
     store: RedisStore,
-    holder: [u8; 8],
+    holder: [u8; RESERVATION_VALUE_BYTES],
     heads: BTreeSet<StoreKey>,
+}
+
+enum ReservationOutcome {
+    Written,
+    OverQuota,
+    NotWritten,
 }
 
 /// The key of a head's reservation. It has the head's hash tag, so both are in one shard.
@@ -80,16 +87,21 @@ impl HeldKeyReservations {
         self.heads.is_empty()
     }
 
-    /// Reserves these heads too, unless another lane has one of them.
+    /// Reserves these heads too, unless another lane has one of them. Near a space's quota it reserves only some. Further calls then
+    /// use up the room, which ends the typed writes to that space.
     pub(crate) async fn try_reserve_heads(&mut self, heads: Vec<StoreKey>) {
         let room = RESERVED_HEADS_MAX - self.heads.len();
-        let new: BTreeSet<StoreKey> =
+        let mut new: BTreeSet<StoreKey> =
             heads.into_iter().filter(|head| !self.heads.contains(head)).take(room).collect_set();
         let reserve = |transaction: Transaction, key: &[u8]| {
             transaction.when(key, WritePrecondition::Absent).put_for(key, self.holder, TTL)
         };
-        if self.commit_per_reservation(&new, reserve).await {
-            self.heads.extend(new);
+        loop {
+            match self.commit_per_reservation(&new, reserve).await {
+                ReservationOutcome::Written => return self.heads.extend(new),
+                ReservationOutcome::OverQuota => new = new.iter().take(new.len() / 2).cloned().collect_set(),
+                ReservationOutcome::NotWritten => return,
+            }
         }
     }
 
@@ -143,14 +155,14 @@ impl HeldKeyReservations {
         .await;
     }
 
-    /// Applies `add` to each head's reservation in one transaction; returns whether it took effect.
+    /// Applies `add` to each head's reservation in one transaction.
     async fn commit_per_reservation(
         &self,
         heads: &BTreeSet<StoreKey>,
         add: impl Fn(Transaction, &[u8]) -> Transaction,
-    ) -> bool {
+    ) -> ReservationOutcome {
         if heads.is_empty() {
-            return false;
+            return ReservationOutcome::NotWritten;
         }
         let (mut transaction, mut db) = (self.store.database_client(0).transaction(), 0);
         for head in heads {
@@ -158,10 +170,12 @@ impl HeldKeyReservations {
                 add(self.store.switch_database(transaction, &mut db, head.0), &reservation_key(head));
         }
         match transaction.commit().await {
-            Ok(done) => done.held,
+            Ok(done) if done.held => ReservationOutcome::Written,
+            Ok(_) => ReservationOutcome::NotWritten,
+            Err(error) if is_quota_refusal(&error) => ReservationOutcome::OverQuota,
             Err(error) => {
                 tracing::debug!(%error, "a reservation was not written; its keys stay contended or it expires");
-                false
+                ReservationOutcome::NotWritten
             }
         }
     }

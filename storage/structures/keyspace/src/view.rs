@@ -48,6 +48,7 @@ use common::btree::CollectBTree;
 use empty_ranges::KnownEmptyRanges;
 use event_log::EventLog;
 use expired_fields::FieldExpiryState;
+use proto::FormatLevel;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
@@ -181,6 +182,13 @@ impl<'a> TxnView<'a> {
     /// A view in which [`call_command`](Self::call_command) fetches missing data. Never use it on a runtime thread.
     pub(crate) fn new_blocking(known: &'a mut ReadCache, read: &'a BlockingRead, time: ClusterTime) -> Self {
         Self::from_source(ViewReadSource::Blocking { known, read, reads: 0 }, time)
+    }
+
+    /// Restricts the view to the layouts that all nodes of a cluster at `level` read. Any view whose changes are committed needs it.
+    pub(crate) fn set_format_level(&mut self, level: FormatLevel) {
+        self.has_large_layouts = level >= FormatLevel::LARGE_REDIS_DATA;
+        self.has_paged_receipts = level >= FormatLevel::PAGED_RECEIPTS;
+        self.has_typed_writes = level >= FormatLevel::TYPED_WRITES;
     }
 
     fn from_source(known: ViewReadSource<'a>, time: ClusterTime) -> Self {

@@ -2,6 +2,8 @@
 
 use super::*;
 use kvserver_http::WriterIdentity;
+use operations::KeyWrite;
+use operations::structure::{EncodedStructureUpdate, StructureChange, StructureUpdate};
 use proto::{GroupKnownSpaces, Space, SpaceAccessMode, SpaceLimits};
 use std::pin::pin;
 use tokio::time::timeout;
@@ -101,10 +103,12 @@ async fn a_full_space_takes_no_more() {
     let too_long = Err((Code::ValueTooLarge, FailureOutcome::None));
     assert_eq!(ask(&[Operation::put(first, b"123456", expect)]).await, std::slice::from_ref(&too_long));
     assert_eq!(ask(&[Operation::append(first, b"123", expect)]).await, [Ok(1)]);
-    assert_eq!(ask(&[Operation::append(first, b"456", expect)]).await, [too_long]);
+    assert_eq!(ask(&[Operation::append(first, b"456", expect)]).await, std::slice::from_ref(&too_long));
+    let add = |amount| Operation::WriteKey { key: second, write: KeyWrite::Add(amount), expect };
+    assert_eq!(ask(&[add(100_000), add(99_999)]).await, [too_long, Ok(1)]);
     let full = Err((Code::InsufficientStorage, FailureOutcome::None));
     let put = |key| Operation::put(key, b"v", expect);
-    assert_eq!(ask(&[put(second), put(third), put(first)]).await, [Ok(1), full.clone(), Ok(2)]);
+    assert_eq!(ask(&[put(second), put(third), put(first)]).await, [Ok(2), full.clone(), Ok(2)]);
     assert_eq!(ask(&[put(third)]).await, [full]);
     assert_eq!(ask(&[Operation::get(first)]).await, [Ok(2)]);
     let delete = Item { stamp: None, operation: Operation::delete(first, expect) };
@@ -112,6 +116,30 @@ async fn a_full_space_takes_no_more() {
         BatchRoutingOptions { space: SpaceId(1), ..request_options(TIMEOUT, Consistency::Linearizable) };
     assert!(bench.router.execute_batch_once(&[delete], terms).await.answers[0].decode().is_ok());
     assert_eq!(ask(&[put(third)]).await, [Ok(1)]);
+}
+
+/// The update of a structure needs room for a reservation, but the retry of the one that has filled the space gets its reply.
+#[tokio::test]
+async fn a_full_space_answers_the_retry_of_an_update() {
+    let bench = RouterHarness::start().await;
+    let _neighbour = bench.neighbour().await;
+    announce_spaces(&bench.replica(SOURCE), one_space().known()).await;
+    let mut spaces = one_space();
+    spaces.live.get_mut(&SpaceId(1)).unwrap().limits.keys_max = Some(1);
+    bench.spaces.send_replace(Arc::new(spaces));
+    let key = [b"{", key_of(ShardId(0)), b"}"].concat();
+    let bytes = StructureUpdate { now_ms: 0, new_id: 1, change: StructureChange::Increment(7) }.encode();
+    for (sequence, expected) in [(1, Ok(7)), (1, Ok(7)), (2, Err(Code::InsufficientStorage))] {
+        let operation = Operation::UpdateStructure(EncodedStructureUpdate { key: &key, bytes: &bytes });
+        let items = [Item { operation, ..append(ShardId(0), sequence) }];
+        let terms =
+            BatchRoutingOptions { space: SpaceId(1), ..request_options(TIMEOUT, Consistency::Linearizable) };
+        let sum = match bench.router.execute_batch_once(&items, terms).await.answers[0].decode() {
+            Ok(Reply::Counted { value, .. }) => Ok(value),
+            other => Err(other.unwrap_err().code),
+        };
+        assert_eq!(sum, expected);
+    }
 }
 
 /// Only a restore writes to a closed and full space, also through another node, and only while it is unfinished.

@@ -124,7 +124,7 @@ impl KeyRestore<'_> {
         let time = self.store.database_client(0).time().await.map_err(IntoError::into_error)?;
         let (mut view, mut pending) = (TxnView::new(&heads, time), PendingKeys::default());
         view.layout = self.destination.layout;
-        view.has_large_layouts = self.level >= FormatLevel::LARGE_REDIS_DATA;
+        view.set_format_level(self.level);
         view.settings.policies[0] = self.policy;
         for change in &batch {
             let key = self.prepare_key(&mut view, change).await?;

@@ -166,6 +166,7 @@ impl<'a> MetadataRestore<'a> {
         let (unchanged, mut cache) = (Value::unchanged(current.as_ref()), ReadCache::default());
         cache.insert_key((0, CATALOG_KEY.to_vec()), current);
         let mut view = TxnView::new(&cache, ClusterTime::from_exact_ms(0));
+        view.set_format_level(restore.level);
         view.script_time_left = Duration::MAX;
         replace_libraries(&mut view, replaced).map_err(refusal)?;
         self.libraries = Some((view.take_changes(), unchanged));

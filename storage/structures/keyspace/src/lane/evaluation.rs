@@ -265,9 +265,7 @@ fn evaluate_units<'a>(
     context: EvaluationContext,
 ) -> Result<EvaluationResult, SlowUnitPosition> {
     (view.rewrites, view.random_seed) = (context.rewrites, context.random_seed);
-    view.has_large_layouts = context.level >= FormatLevel::LARGE_REDIS_DATA;
-    view.has_paged_receipts = context.level >= FormatLevel::PAGED_RECEIPTS;
-    view.has_typed_writes = context.level >= FormatLevel::TYPED_WRITES;
+    view.set_format_level(context.level);
     view.settings = context.settings;
     let (mut replies, mut unit_ends) = (Vec::new(), Vec::new());
     for (index, unit) in units.enumerate() {

@@ -24,9 +24,9 @@ pub(super) struct TypedBatch<'a> {
 pub(super) struct TypedOutcomes {
     /// For each command.
     pub(super) outcomes: Vec<SharedCommandOutcome>,
-    pub(super) has_success: bool,
-    /// Whether one has had no effect, and would probably fare no better in another attempt. One that has met a reservation may.
-    pub(super) has_refusal: bool,
+    pub(super) executed: usize,
+    /// How many have had no effect, and would probably fare no better in another attempt. One that has met a reservation may.
+    pub(super) refused: usize,
 }
 
 impl<'a> TypedBatch<'a> {
@@ -73,13 +73,14 @@ impl<'a> TypedBatch<'a> {
         .await;
         let executed = replies.iter().filter(|reply| matches!(reply, SharedWriteReply::Counted(_))).count();
         monitor.typed_writes.fetch_add(executed as u64, Relaxed);
-        let has_refusal = replies.iter().any(|reply| match reply {
+        let is_refusal = |reply: &&SharedWriteReply| match reply {
             SharedWriteReply::Declined(reason) => *reason != DeclineReason::Contended,
             other => matches!(other, SharedWriteReply::NotExecuted),
-        });
+        };
+        let refused = replies.iter().filter(is_refusal).count();
         let outcomes = self.writes.iter().zip(replies);
         let outcomes = outcomes
             .map(|((command, _), reply)| SharedCommandOutcome::from_write(reply, typed_write_reply(command)));
-        Ok(Some(TypedOutcomes { outcomes: outcomes.collect(), has_success: executed > 0, has_refusal }))
+        Ok(Some(TypedOutcomes { outcomes: outcomes.collect(), executed, refused }))
     }
 }
