@@ -97,6 +97,13 @@ impl FairQueue {
         self.lanes.get_mut(&self.waiters.get(&ticket)?.lane_key()).filter(|lane| lane.head() == Some(ticket))
     }
 
+    /// The first claim in the lane of `ticket` that has another holder.
+    pub(super) fn next_of_another_holder(&self, ticket: Ticket) -> Option<BudgetClaim> {
+        let lane = self.lanes.get(&self.waiters.get(&ticket)?.lane_key())?;
+        let (.., other) = lane.positions.iter().find(|(.., other)| other.0 != ticket.0)?;
+        Some(self.waiters[other].claim)
+    }
+
     /// That of a request that arrives at an empty lane.
     pub(super) fn finish_time(&self, claim: BudgetClaim) -> u128 {
         self.virtual_time + claim.units as u128

@@ -42,7 +42,13 @@ impl Ledger {
             return Some((0, due));
         }
         // Clients are judged as of `due`: if this task ran late, so did those that write to them.
-        let evicted = self.evict_for(claim, Some(due)).unwrap_or(0);
+        let evicted = self.evict_for(claim, Some(due)).or_else(|| {
+            // No claim evicts its own holder, so a stalled client at the head must be judged for those behind it.
+            let queue = &self.queues[class];
+            queue.get(ticket).filter(|head| head.holder.pace(due) != ClientPace::Prompt)?;
+            self.evict_for(queue.next_of_another_holder(ticket)?, Some(due))
+        });
+        let evicted = evicted.unwrap_or(0);
         let (mut earlier, mut is_moving) = (self.held, false);
         for (_, balance) in self.balances().filter(|(account, _)| self.accounts[account.0].class == class) {
             earlier[class] -= if balance.since_arrival >= ticket.1 { balance.units } else { 0 };

@@ -78,6 +78,28 @@ async fn stalled_holders_are_evicted_for_any_account() {
     }
 }
 
+/// A stalled client whose own further requests head the queue is evicted for one behind them, but not for its own.
+#[tokio::test(start_paused = true)]
+async fn a_stalled_holder_does_not_hide_at_the_head() {
+    let (memory, holder) = (RequestMemory::with_capacity(800), stalled_holder());
+    let account = memory.account("downloads", Read);
+    let (own, _bystander) = (account.with_holder(&holder), account.try_reserve(150).unwrap());
+    let held = own.try_reserve(280).unwrap();
+    common::task::spawn(async move {
+        let further = join_all((0..3).map(|_| own.reserve_without_deadline(20..=20)));
+        tokio::select! {
+            () = holder.evicted() => drop(held),
+            _ = further => panic!("the account is full"),
+        }
+    });
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!((memory.usage()[0].waiting, memory.usage()[0].evictions), (3, 0));
+    let began = Instant::now();
+    assert!(account.reserve(20).await.is_ok());
+    assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
+    assert_eq!(memory.usage()[0].evictions, 1);
+}
+
 /// Of two requests that each need the other's memory to go on, one overdraws, and both finish.
 #[tokio::test(start_paused = true)]
 async fn growing_requests_do_not_deadlock() {
