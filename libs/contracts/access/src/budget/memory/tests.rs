@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use std::pin::pin;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 const MIB: usize = 1 << 20;
 
@@ -94,9 +94,7 @@ async fn a_stalled_holder_does_not_hide_at_the_head() {
     });
     sleep(Duration::from_secs(5)).await;
     assert_eq!((memory.usage()[0].waiting, memory.usage()[0].evictions), (3, 0));
-    let began = Instant::now();
-    assert!(account.reserve(20).await.is_ok());
-    assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
+    assert!(timeout(Duration::from_secs(1), account.reserve_without_deadline(20..=20)).await.is_ok());
     assert_eq!(memory.usage()[0].evictions, 1);
 }
 
