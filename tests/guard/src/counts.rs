@@ -14,7 +14,7 @@ pub fn path() -> PathBuf {
 }
 
 /// What the columns of a [`Row`] are.
-pub const HEAD: &str = "WORKLOAD        OLD INSTR/OP   NEW INSTR/OP   RATIO";
+pub const HEAD: &str = "WORKLOAD         OLD INSTR/OP   NEW INSTR/OP   RATIO";
 
 /// What begins the line that says what counts were made with.
 const WITH: &str = "with";
@@ -108,7 +108,7 @@ impl Row {
         } else {
             String::new()
         };
-        format!("{:<13} {:>14} {:>14} {ratio:>7.3}{word}", self.name, self.old, self.new)
+        format!("{:<14} {:>14} {:>14} {ratio:>7.3}{word}", self.name, self.old, self.new)
     }
 }
 

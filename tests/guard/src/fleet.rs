@@ -1,11 +1,10 @@
 //! Three nodes as they are built for use, with the settings that they have by default, on a network and disks in
 //! memory. Nothing goes wrong there: no link is lossy, no disk refuses.
 
-use crate::redis::RedisConnection;
 use anyhow::{Context, Result, anyhow};
 use client::{Client, Config};
 use proto::{FormatLevel, SHARDS_DEFAULT};
-use raftstore::{LinkConfig, Network, SimulatedClock};
+use raftstore::{LinkConfig, Network, SimulatedClock, Stream};
 use service_host::{Failure, Service, Services};
 use simulated_cluster::{ClusterConfig, NodeSetup, SimulatedCluster, host, http_address};
 use simulated_http::Http;
@@ -25,18 +24,38 @@ const FORMING_TIME_MAX: Duration = Duration::from_secs(60);
 /// The client's host.
 const CLIENT: &str = "10.0.1.1";
 
-fn redis_address(node: u64) -> String {
-    format!("{}:6379", host(node))
+fn endpoint_address(node: u64) -> String {
+    format!("{}:6000", host(node))
 }
 
-/// Starts a node with the Redis service, and the bus that it needs.
-async fn start_with_redis(cluster: &SimulatedCluster, node: u64) -> Result<Services, Failure> {
-    let (bus, redis) = (service_bus::service(), service_redis::service());
-    let (mut bus_settings, mut redis_settings) = (bus.settings(), redis.settings());
-    (bus_settings.is_enabled, redis_settings.is_enabled) = (true, true);
-    redis_settings.doors.iter_mut().for_each(|listeners| listeners.listen = redis_address(node));
-    let enabled: Vec<(Box<dyn Service>, _)> =
-        vec![(Box::new(bus), bus_settings), (Box::new(redis), redis_settings)];
+/// What the clients speak.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Protocol {
+    Native,
+    Redis,
+    Etcd,
+}
+
+impl Protocol {
+    /// The service that the endpoint needs, and the endpoint.
+    fn services(self) -> Option<[Box<dyn Service>; 2]> {
+        match self {
+            Self::Native => None,
+            Self::Redis => Some([Box::new(service_bus::service()), Box::new(service_redis::service())]),
+            Self::Etcd => Some([Box::new(service_trees::service()), Box::new(service_etcd::service())]),
+        }
+    }
+}
+
+async fn start_with_endpoint(
+    cluster: &SimulatedCluster,
+    node: u64,
+    [required, endpoint]: [Box<dyn Service>; 2],
+) -> Result<Services, Failure> {
+    let (mut required_settings, mut settings) = (required.settings(), endpoint.settings());
+    (required_settings.is_enabled, settings.is_enabled) = (true, true);
+    settings.doors.iter_mut().for_each(|listeners| listeners.listen = endpoint_address(node));
+    let enabled = vec![(required, required_settings), (endpoint, settings)];
     let setup = cluster.setup(node);
     let (hooks, services) = mount_services(
         &setup.config,
@@ -60,7 +79,7 @@ impl Fleet {
     ///
     /// # Errors
     /// What a node says that is not.
-    pub async fn start(serves_redis: bool) -> Result<Self> {
+    pub async fn start(protocol: Protocol) -> Result<Self> {
         let mut cluster = SimulatedCluster::new(ClusterConfig {
             name: "guard",
             shards: SHARDS_DEFAULT,
@@ -79,8 +98,8 @@ impl Fleet {
         let mut services = Vec::new();
         for node in cluster.founders() {
             let failure = |error: Failure| anyhow!("n{node} does not start: {error}");
-            if serves_redis {
-                services.push(start_with_redis(&cluster, node).await.map_err(failure)?);
+            if let Some(enabled) = protocol.services() {
+                services.push(start_with_endpoint(&cluster, node, enabled).await.map_err(failure)?);
             } else {
                 cluster.start_from(node, cluster.setup(node)).await.map_err(|error| failure(error.into()))?;
             }
@@ -88,21 +107,21 @@ impl Fleet {
         for node in cluster.founders() {
             let missing = cluster.node(node).ready(FORMING_TIME_MAX).await;
             missing.map_err(|missing| anyhow!("n{node} is not ready: {missing}"))?;
+            cluster.node(node).reaches(FormatLevel::LATEST).await;
         }
-        for (node, services) in cluster.founders().zip(&services) {
-            cluster.node(node).reaches(FormatLevel::SPACES).await;
+        for services in &services {
             services.start().await;
         }
         Ok(Self { cluster, _services: services })
     }
 
-    /// Connects to the first node's Redis listener.
+    /// Connects to the first node's endpoint.
     ///
     /// # Errors
     /// If it has none.
-    pub async fn connect_redis(&self) -> Result<RedisConnection> {
+    pub async fn connect_to_endpoint(&self) -> Result<Box<dyn Stream>> {
         let network: Arc<dyn Network> = self.cluster.network.host(CLIENT);
-        Ok(RedisConnection::new(network.connect(&redis_address(1)).await?))
+        Ok(network.connect(&endpoint_address(1)).await?)
     }
 
     /// A client of theirs.

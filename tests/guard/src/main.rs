@@ -1,4 +1,4 @@
-//! Notices when a put, a get, a transaction or a Redis command takes more instructions than it did.
+//! Notices when a common operation of the Rust client, the Redis port or the etcd port takes more instructions than it did.
 //!
 //! A time says more about the machine and its neighbours than about a change of a few percent; a count of
 //! instructions is the same on a machine that does other things. So this program runs itself under valgrind: three
@@ -16,6 +16,7 @@
 //! (sled, the journal, sockets). Exits with 0 if nothing grew, 1 if something did, and 2 if the run is inconclusive.
 
 mod counts;
+mod etcd;
 mod fleet;
 mod redis;
 mod valgrind;

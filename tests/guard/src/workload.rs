@@ -1,6 +1,7 @@
 //! What is counted: one kind of operation, so many at a time, through the client and all that is behind it.
 
-use crate::fleet::Fleet;
+use crate::etcd::EtcdConnection;
+use crate::fleet::{Fleet, Protocol};
 use crate::redis::RedisConnection;
 use anyhow::{Context, Result, ensure};
 use client::{Client, Operation, WritePrecondition};
@@ -18,6 +19,9 @@ const KEYS: u64 = 1_024;
 /// What each key holds.
 const VALUE: [u8; 256] = [b'v'; 256];
 
+/// The calls that each etcd connection has in flight, as in the benchmark.
+const CALLS_PER_CONNECTION: u64 = 4;
+
 /// One kind of operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
@@ -25,15 +29,23 @@ enum Kind {
     Get,
     /// Two puts in a transaction.
     Transaction,
+    Increment,
     RedisSet,
     RedisGet,
     RedisIncr,
+    RedisLpush,
+    RedisHset,
+    EtcdPut,
+    EtcdGet,
+    /// A put with a condition.
+    EtcdUpdate,
 }
 
 /// What one worker sends its operations through.
 enum WorkloadClient {
     Native(Client),
     Redis(RedisConnection),
+    Etcd(EtcdConnection),
 }
 
 /// See the module.
@@ -68,15 +80,22 @@ impl fmt::Display for Ran {
 
 impl Workload {
     /// All of them.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 15] = [
         Self { name: "put-1", kind: Kind::Put, in_flight: 1, operations: 500 },
         Self { name: "put-64", kind: Kind::Put, in_flight: 64, operations: 4_096 },
         Self { name: "get-1", kind: Kind::Get, in_flight: 1, operations: 500 },
         Self { name: "get-64", kind: Kind::Get, in_flight: 64, operations: 8_192 },
         Self { name: "txn-64", kind: Kind::Transaction, in_flight: 64, operations: 4_096 },
+        Self { name: "increment-64", kind: Kind::Increment, in_flight: 64, operations: 4_096 },
         Self { name: "redis-set-64", kind: Kind::RedisSet, in_flight: 64, operations: 4_096 },
         Self { name: "redis-get-64", kind: Kind::RedisGet, in_flight: 64, operations: 8_192 },
         Self { name: "redis-incr-64", kind: Kind::RedisIncr, in_flight: 64, operations: 4_096 },
+        Self { name: "redis-lpush-64", kind: Kind::RedisLpush, in_flight: 64, operations: 4_096 },
+        Self { name: "redis-hset-64", kind: Kind::RedisHset, in_flight: 64, operations: 4_096 },
+        Self { name: "etcd-put-1", kind: Kind::EtcdPut, in_flight: 1, operations: 500 },
+        Self { name: "etcd-put-64", kind: Kind::EtcdPut, in_flight: 64, operations: 4_096 },
+        Self { name: "etcd-get-64", kind: Kind::EtcdGet, in_flight: 64, operations: 4_096 },
+        Self { name: "etcd-txn-64", kind: Kind::EtcdUpdate, in_flight: 64, operations: 4_096 },
     ];
 
     /// The one of that name.
@@ -102,11 +121,11 @@ impl Workload {
     async fn simulate(self, operations: u64, seed: u64) -> Result<Ran> {
         raftstore::seed(seed);
         let began = Instant::now();
-        let is_redis = matches!(self.kind, Kind::RedisSet | Kind::RedisGet | Kind::RedisIncr);
-        let fleet = Fleet::start(is_redis).await?;
-        let callers = match is_redis {
-            true => self.prepare_redis(&fleet).await?,
-            false => self.prepare_native(fleet.connect(seed).await?).await?,
+        let fleet = Fleet::start(self.kind.protocol()).await?;
+        let callers = match self.kind.protocol() {
+            Protocol::Native => self.prepare_native(fleet.connect(seed).await?).await?,
+            Protocol::Redis => self.prepare_redis(&fleet).await?,
+            Protocol::Etcd => self.prepare_etcd(&fleet).await?,
         };
         self.work(callers, operations).await?;
         let (writes, bytes) = fleet.sent();
@@ -115,7 +134,8 @@ impl Workload {
 
     /// Writes the keys, and returns a caller for each operation in flight.
     async fn prepare_native(self, client: Client) -> Result<Vec<WorkloadClient>> {
-        let puts = (0..KEYS).map(|number| Operation::put(key(number), VALUE, WritePrecondition::Any));
+        let puts = (0..KEYS)
+            .map(|number| Operation::put(key(number), self.kind.first_value(), WritePrecondition::Any));
         for written in client.batch(puts).await {
             written.context("a key cannot be written")?;
         }
@@ -124,15 +144,28 @@ impl Workload {
 
     /// The same with a Redis connection for each caller.
     async fn prepare_redis(self, fleet: &Fleet) -> Result<Vec<WorkloadClient>> {
-        let value: &[u8] = if self.kind == Kind::RedisIncr { b"0" } else { &VALUE };
+        let value = self.kind.first_value();
         let keys = Vec::from_iter((0..KEYS).map(key));
         let pairs = keys.iter().flat_map(|key| [key.as_bytes(), value]);
-        fleet.connect_redis().await?.call(&Vec::from_iter([&b"MSET"[..]].into_iter().chain(pairs))).await?;
+        let connect = async || fleet.connect_to_endpoint().await.map(RedisConnection::new);
+        connect().await?.call(&Vec::from_iter([&b"MSET"[..]].into_iter().chain(pairs))).await?;
         let mut callers = Vec::new();
         for _ in 0..self.in_flight {
-            callers.push(WorkloadClient::Redis(fleet.connect_redis().await?));
+            callers.push(WorkloadClient::Redis(connect().await?));
         }
         Ok(callers)
+    }
+
+    /// The same with etcd connections, which the callers share.
+    async fn prepare_etcd(self, fleet: &Fleet) -> Result<Vec<WorkloadClient>> {
+        let mut connections = Vec::new();
+        for _ in 0..self.in_flight.div_ceil(CALLS_PER_CONNECTION) {
+            connections.push(EtcdConnection::open(fleet.connect_to_endpoint().await?).await?);
+        }
+        let callers =
+            |count| Vec::from_iter(connections.iter().cycle().take(count).cloned().map(WorkloadClient::Etcd));
+        Self { kind: Kind::EtcdPut, ..self }.work(callers(64), KEYS).await?;
+        Ok(callers(self.in_flight as usize))
     }
 
     /// Does the operations, each worker the next one when its last is answered.
@@ -147,7 +180,7 @@ impl Workload {
                     if number >= operations {
                         return anyhow::Ok(());
                     }
-                    self.kind.carry_out(&mut caller, number).await?;
+                    self.kind.execute(&mut caller, number).await?;
                 }
             });
         }
@@ -159,7 +192,22 @@ impl Workload {
 }
 
 impl Kind {
-    async fn carry_out(self, caller: &mut WorkloadClient, number: u64) -> Result<()> {
+    fn protocol(self) -> Protocol {
+        match self {
+            Self::Put | Self::Get | Self::Transaction | Self::Increment => Protocol::Native,
+            Self::RedisSet | Self::RedisGet | Self::RedisIncr | Self::RedisLpush | Self::RedisHset => {
+                Protocol::Redis
+            }
+            Self::EtcdPut | Self::EtcdGet | Self::EtcdUpdate => Protocol::Etcd,
+        }
+    }
+
+    /// What each key holds before the first operation.
+    fn first_value(self) -> &'static [u8] {
+        if matches!(self, Self::Increment | Self::RedisIncr) { b"0" } else { &VALUE }
+    }
+
+    async fn execute(self, caller: &mut WorkloadClient, number: u64) -> Result<()> {
         let (key, other) = (key(number), || key(number + KEYS / 2));
         let is_expected = match (self, caller) {
             (Self::Put, WorkloadClient::Native(client)) => client.put(&key, VALUE).await.map(|_| true)?,
@@ -168,6 +216,9 @@ impl Kind {
             }
             (Self::Transaction, WorkloadClient::Native(client)) => {
                 client.transaction().put(&key, VALUE).put(other(), VALUE).commit().await?.held
+            }
+            (Self::Increment, WorkloadClient::Native(client)) => {
+                client.increment(&key, 1).await?.value == (number / KEYS + 1).cast_signed()
             }
             (Self::RedisSet, WorkloadClient::Redis(redis)) => {
                 redis.call(&[b"SET", key.as_bytes(), &VALUE]).await? == "+OK"
@@ -178,6 +229,16 @@ impl Kind {
             (Self::RedisIncr, WorkloadClient::Redis(redis)) => {
                 redis.call(&[b"INCR", key.as_bytes()]).await? == format!(":{}", number / KEYS + 1)
             }
+            (Self::RedisLpush, WorkloadClient::Redis(redis)) => {
+                redis.call(&[b"LPUSH", b"list", &VALUE]).await?.starts_with(':')
+            }
+            (Self::RedisHset, WorkloadClient::Redis(redis)) => {
+                let added = if number < KEYS { ":1" } else { ":0" };
+                redis.call(&[b"HSET", b"hash", key.as_bytes(), &VALUE]).await? == added
+            }
+            (Self::EtcdPut, WorkloadClient::Etcd(etcd)) => etcd.put(&key, &VALUE).await.map(|()| true)?,
+            (Self::EtcdGet, WorkloadClient::Etcd(etcd)) => etcd.get(&key).await? == VALUE,
+            (Self::EtcdUpdate, WorkloadClient::Etcd(etcd)) => etcd.update(&key, &VALUE).await?,
             _ => false,
         };
         ensure!(is_expected, "{self:?} of {key} had an unexpected result");

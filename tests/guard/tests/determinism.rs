@@ -16,9 +16,10 @@ fn run(workload: &str) -> String {
 /// Two runs of each workload take the same simulated time and send the same bytes in the same pieces.
 #[test]
 fn a_workload_repeats_its_run() {
-    for workload in
-        ["put-1", "put-64", "get-1", "get-64", "txn-64", "redis-set-64", "redis-get-64", "redis-incr-64"]
-    {
+    let counts =
+        std::fs::read_to_string(test_support::in_package("counts.txt")).expect("the baseline exists");
+    let rows = counts.lines().filter_map(|line| line.split_once(' '));
+    for (workload, _) in rows.filter(|(_, count)| count.parse::<u64>().is_ok()) {
         let first = run(workload);
         assert!(first.starts_with("200 operations, "), "{workload}: {first}");
         assert_eq!(first, run(workload), "{workload}");
