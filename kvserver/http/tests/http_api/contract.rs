@@ -475,8 +475,8 @@ async fn put_next(stand: &Stand, document: &Value, served: &mut Served, root: &s
 /// The counter route below `root`, with success and every error.
 async fn add_to_counter(stand: &Stand, document: &Value, served: &mut Served, root: &str) {
     let line = format!("POST {root}/counters/n");
-    let codes =
-        [Code::NoLeader, Code::InsufficientStorage, Code::VersionMismatch { current: proto::Version(1) }];
+    let mismatch = Code::VersionMismatch { current: proto::Version(1) };
+    let codes = [Code::NoLeader, Code::InsufficientStorage, Code::ValueTooLarge, mismatch];
     refuse(stand, document, served, (&line, &[], b""), codes.into_iter().chain(missing(root))).await;
     for (query, status) in [("", 201), ("?by=2", 200), ("?by=1.5", 400), ("?by=", 400)] {
         let answer = stand.ask(&format!("{line}{query}"), &[], b"").await;
