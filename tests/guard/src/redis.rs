@@ -29,6 +29,16 @@ impl RedisConnection {
         if line.starts_with('$') && line != "$-1" { self.read_line().await } else { Ok(line) }
     }
 
+    /// How many commands the node has sent as typed writes. The rest of the reply stays unread.
+    pub async fn count_typed_writes(mut self) -> Result<u64> {
+        self.call(&[b"INFO", b"stats"]).await?;
+        loop {
+            if let Some(count) = self.read_line().await?.strip_prefix("typed_writes_processed:") {
+                return Ok(count.parse()?);
+            }
+        }
+    }
+
     async fn read_line(&mut self) -> Result<String> {
         let mut line = String::new();
         ensure!(self.0.read_line(&mut line).await? > 0, "the node has closed the connection");

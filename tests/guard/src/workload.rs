@@ -128,6 +128,11 @@ impl Workload {
             Protocol::Etcd => self.prepare_etcd(&fleet).await?,
         };
         self.work(callers, operations).await?;
+        if matches!(self.kind, Kind::RedisIncr | Kind::RedisLpush | Kind::RedisHset) {
+            // The first commands find the lane idle, and are a transaction.
+            let typed = RedisConnection::new(fleet.connect_to_endpoint().await?).count_typed_writes().await?;
+            ensure!(typed + 2 * self.in_flight >= operations, "only {typed} commands were typed writes");
+        }
         let (writes, bytes) = fleet.sent();
         Ok(Ran { operations, took: began.elapsed(), writes, bytes })
     }

@@ -355,9 +355,14 @@ impl SettingsStore {
     }
 }
 
-/// A node of an earlier release would ignore the settings. Only a simulated host lacks chunk storage, and it has no such peers.
+/// Only a simulated host lacks chunk storage, and it has no peers of an earlier release.
+pub(crate) fn cluster_format_level(host: &Host) -> Result<FormatLevel, proto::Error> {
+    host.chunks().map_or(Ok(FormatLevel::LATEST), |chunks| chunks.format_level())
+}
+
+/// A node of an earlier release would ignore the settings.
 fn check_format_level(host: &Host) -> Result<(), Error> {
-    match host.chunks().map_or(Ok(FormatLevel::LATEST), |chunks| chunks.format_level()) {
+    match cluster_format_level(host) {
         Ok(level) if level >= FormatLevel::CLUSTER_SETTINGS => Ok(()),
         Ok(_) => Err(bad_request("this setting cannot change until `flotilla upgrade finish`".to_owned())),
         Err(error) => Err(Error::Unavailable { attempts: 1, last: error.to_string() }),

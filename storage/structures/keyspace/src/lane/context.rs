@@ -5,6 +5,7 @@ use super::stamp::StampPool;
 use crate::key_monitor::KeyMonitor;
 use crate::outage::OutageDetector;
 use crate::script_host::SharedScriptState;
+use crate::settings::cluster_format_level;
 use crate::store::RedisStore;
 use proto::FormatLevel;
 use service_host::Host;
@@ -46,9 +47,8 @@ impl LaneContext {
 
     /// The format level that the cluster is known to have reached.
     pub(super) fn format_level(&self) -> FormatLevel {
-        let current = || self.host.chunks()?.format_level();
         if self.level.load(Relaxed) < FormatLevel::LATEST.0
-            && let Ok(level) = current()
+            && let Ok(level) = cluster_format_level(&self.host)
         {
             self.level.fetch_max(level.0, Relaxed);
         }
