@@ -19,14 +19,14 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// The history of a key that each write lengthens or counts up by one.
 #[derive(Default)]
-struct GrowingKey {
+struct GrowingKeyHistory {
     /// How many writes have begun. Each has its position among them as its id.
     writes: Cell<usize>,
     /// The id of the write that got each size as its reply.
     replies: RefCell<BTreeMap<usize, usize>>,
 }
 
-impl GrowingKey {
+impl GrowingKeyHistory {
     /// Runs a write, which returns `None` if its outcome is unknown. Its reply must be new, above all that preceded the write, and
     /// explained by the writes that have begun.
     async fn record(&self, write: impl AsyncFnOnce(usize) -> Option<usize>) {
@@ -51,19 +51,19 @@ impl GrowingKey {
 }
 
 #[derive(Default)]
-struct TypedWorkload {
+struct TypedWriteWorkload {
     /// The store's own counter, and that of `INCR`.
-    counter: GrowingKey,
-    number: GrowingKey,
+    counter: GrowingKeyHistory,
+    number: GrowingKeyHistory,
     /// The lists of `LPUSH` and `RPUSH`.
-    left: GrowingKey,
-    right: GrowingKey,
+    left: GrowingKeyHistory,
+    right: GrowingKeyHistory,
     /// For each field of the hash, whether its write was acknowledged.
     fields: RefCell<Vec<bool>>,
     is_over: Cell<bool>,
 }
 
-impl TypedWorkload {
+impl TypedWriteWorkload {
     /// The commands of a pipeline are evaluated in transactions.
     async fn run_redis_client(&self, address: String, has_pipelines: bool) {
         let mut kept = None;
@@ -136,7 +136,7 @@ async fn add_by_http(nodes: &[Api], id: usize) -> Option<usize> {
 async fn counters_are_exact_under_faults() {
     let (mut faulty, ports) = FaultyRedisCluster::start(Shape::default()).await;
     let (client, nodes) = (faulty.cluster.patient_client().await, [1, 2, 3].map(|id| faulty.cluster.api(id)));
-    let load = TypedWorkload::default();
+    let load = TypedWriteWorkload::default();
     let faults = async {
         let successes = || load.number.replies.borrow().len();
         faulty.inflict_faults((&ports, TYPED_WRITES), rounds(250, 25), successes).await;

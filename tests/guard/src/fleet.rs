@@ -30,13 +30,13 @@ fn endpoint_address(node: u64) -> String {
 
 /// What the clients speak.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Protocol {
+pub enum ClientProtocol {
     Native,
     Redis,
     Etcd,
 }
 
-impl Protocol {
+impl ClientProtocol {
     /// The service that the endpoint needs, and the endpoint.
     fn services(self) -> Option<[Box<dyn Service>; 2]> {
         match self {
@@ -79,7 +79,7 @@ impl Fleet {
     ///
     /// # Errors
     /// What a node says that is not.
-    pub async fn start(protocol: Protocol) -> Result<Self> {
+    pub async fn start(protocol: ClientProtocol) -> Result<Self> {
         let mut cluster = SimulatedCluster::new(ClusterConfig {
             name: "guard",
             shards: SHARDS_DEFAULT,

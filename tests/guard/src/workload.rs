@@ -1,7 +1,7 @@
 //! What is counted: one kind of operation, so many at a time, through the client and all that is behind it.
 
 use crate::etcd::EtcdConnection;
-use crate::fleet::{Fleet, Protocol};
+use crate::fleet::{ClientProtocol, Fleet};
 use crate::redis::RedisConnection;
 use anyhow::{Context, Result, ensure};
 use client::{Client, Operation, WritePrecondition};
@@ -123,9 +123,9 @@ impl Workload {
         let began = Instant::now();
         let fleet = Fleet::start(self.kind.protocol()).await?;
         let callers = match self.kind.protocol() {
-            Protocol::Native => self.prepare_native(fleet.connect(seed).await?).await?,
-            Protocol::Redis => self.prepare_redis(&fleet).await?,
-            Protocol::Etcd => self.prepare_etcd(&fleet).await?,
+            ClientProtocol::Native => self.prepare_native(fleet.connect(seed).await?).await?,
+            ClientProtocol::Redis => self.prepare_redis(&fleet).await?,
+            ClientProtocol::Etcd => self.prepare_etcd(&fleet).await?,
         };
         self.work(callers, operations).await?;
         if matches!(self.kind, Kind::RedisIncr | Kind::RedisLpush | Kind::RedisHset) {
@@ -197,13 +197,13 @@ impl Workload {
 }
 
 impl Kind {
-    fn protocol(self) -> Protocol {
+    fn protocol(self) -> ClientProtocol {
         match self {
-            Self::Put | Self::Get | Self::Transaction | Self::Increment => Protocol::Native,
+            Self::Put | Self::Get | Self::Transaction | Self::Increment => ClientProtocol::Native,
             Self::RedisSet | Self::RedisGet | Self::RedisIncr | Self::RedisLpush | Self::RedisHset => {
-                Protocol::Redis
+                ClientProtocol::Redis
             }
-            Self::EtcdPut | Self::EtcdGet | Self::EtcdUpdate => Protocol::Etcd,
+            Self::EtcdPut | Self::EtcdGet | Self::EtcdUpdate => ClientProtocol::Etcd,
         }
     }
 
