@@ -2,7 +2,7 @@
 
 use crate::{Program, binary};
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, BufRead, BufReader, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -78,23 +78,27 @@ impl SmallDisks {
 
     /// Fills the disk, as another program would.
     pub fn fill(&self, place: &str) -> PathBuf {
-        self.try_fill(place).expect("an inode is left");
+        self.fill_except(place, 0)
+    }
+
+    /// As [`fill`](Self::fill), but leaves `left_bytes`. A node then has time to notice, and none of its writes fails.
+    pub fn fill_except(&self, place: &str, left_bytes: u64) -> PathBuf {
+        self.try_fill(place, left_bytes).expect("an inode is left");
         self.path(place)
     }
 
-    /// Appends to the file `place` until its disk is full.
+    /// Appends to the file `place` all but `left_bytes` of the space that is free now. It takes no more, because a node releases
+    /// its ballast meanwhile: how much of that the file got would depend on the scheduler.
     ///
     /// # Errors
-    /// If a write fails for another reason.
-    pub fn try_fill(&self, place: &str) -> io::Result<()> {
+    /// If a write fails for another reason than a full disk.
+    pub fn try_fill(&self, place: &str, left_bytes: u64) -> io::Result<()> {
         let mut file = File::options().create(true).append(true).open(self.path(place))?;
-        let zeros = vec![0; 64 << 10];
-        loop {
-            // The last write that succeeds is short, and takes the last page.
-            match file.write_all(&zeros) {
-                Err(error) if error.kind() == io::ErrorKind::StorageFull => return Ok(()),
-                written => written?,
-            }
+        let disk = rustix::fs::fstatvfs(&file)?;
+        let mut zeros = io::repeat(0).take((disk.f_bavail * disk.f_frsize).saturating_sub(left_bytes));
+        match io::copy(&mut zeros, &mut file) {
+            Err(error) if error.kind() != io::ErrorKind::StorageFull => Err(error),
+            _ => Ok(()),
         }
     }
 

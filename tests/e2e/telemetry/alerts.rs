@@ -114,7 +114,8 @@ async fn alerts_fire_on_full_disks() {
     cluster.send("PUT /v1/metrics/rule-files/nodes", &file.to_string()).await;
     cluster.import("load 1").await;
 
-    let fillers = [1, 2, 3].map(|node| disks.fill(&format!("n{node}/filler")));
+    // Less is left than a node keeps for its log. With nothing left, a node could restart, and only two would be running.
+    let fillers = [1, 2, 3].map(|node| disks.fill_except(&format!("n{node}/filler"), 3 << 20));
     cluster.until_topic_has("pages", &["firing "]).await;
     until("the webhook is tried", async || !cluster.receiver.refused.lock().unwrap().is_empty()).await;
     let killed = cluster.evaluator().await;

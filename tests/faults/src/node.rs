@@ -47,7 +47,7 @@ impl Node {
     /// Takes what room there is. Call it again while the disk should stay full: the node gives some back.
     pub(crate) fn fill_disk(&self) -> Result<()> {
         match &self.disk {
-            Some(disk) => disk.try_fill(FILLER).context("the disk cannot be filled"),
+            Some(disk) => disk.try_fill(FILLER, 0).context("the disk cannot be filled"),
             None => self.fail_disk(DiskFault::Full),
         }
     }
