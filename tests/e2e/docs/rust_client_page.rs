@@ -1,6 +1,6 @@
 //! `docs/rust-client.md` as a reader uses it: its examples are compiled outside the checkout and run against real nodes.
 
-use crate::support::{ChildExt, ClusterExt, NodeExt, ScratchDir, in_time, one_node, until};
+use crate::support::{ChildExt, ClusterExt, NodeExt, ScratchDir, code_blocks, in_time, one_node, until};
 use client::{Client, Code, Error, Range};
 use common::btree::CollectBTree;
 use std::fmt::Write as _;
@@ -18,16 +18,6 @@ const CRATES_MAX: usize = 70;
 /// The examples in the page's order, by the names that the tests use.
 const EXAMPLES: [&str; 6] = ["basics", "transaction", "watch", "lock", "secured", "errors"];
 
-/// The page's code blocks in `language`.
-fn blocks(language: &str) -> Vec<&'static str> {
-    let fenced = test_support::read_page(PAGE)
-        .split("```")
-        .skip(1)
-        .step_by(2)
-        .filter_map(|block| block.split_once('\n'));
-    fenced.filter(|(info, _)| info.starts_with(language)).map(|(_, code)| code).collect()
-}
-
 /// The stdout of a command that must succeed.
 async fn output(command: &mut Command) -> String {
     let output = command.kill_on_drop(true).output().await.expect("the command starts");
@@ -42,7 +32,7 @@ impl OutsideCrate {
     fn new(default_features: bool) -> Self {
         let outside = Self(ScratchDir::new());
         let git = r#"git = "https://git.example.com/flotilla""#;
-        let dependencies = blocks("toml")[0].replace(
+        let dependencies = code_blocks(PAGE, &["toml"])[0].replace(
             git,
             &format!(
                 r#"path = "{}/client", default-features = {default_features}"#,
@@ -65,7 +55,7 @@ impl OutsideCrate {
 
     /// Writes one program that runs the example named by its argument, with the clusters' addresses.
     fn write_examples(&self, plain: &Cluster, secured: &Cluster) {
-        let examples = blocks("rust");
+        let examples = code_blocks(PAGE, &["rust"]);
         assert_eq!(examples.len(), EXAMPLES.len(), "every example is run");
         let (mut source, mut arms) = (String::new(), String::new());
         for (name, code) in EXAMPLES.iter().zip(examples) {
@@ -152,7 +142,8 @@ async fn start_secured(outside: &OutsideCrate) -> Cluster {
     ];
     let is_ready = async || run(["token", "list"].iter().chain(&admin)).await.code() == Some(0);
     until("the node knows the admin's token", is_ready).await;
-    let (command, file) = blocks("text")[0].trim().split_once(" --to ").expect("the command writes a file");
+    let (command, file) =
+        code_blocks(PAGE, &["text"])[0].trim().split_once(" --to ").expect("the command writes a file");
     let created = run(command.split(' ').skip(1).chain(["--to", &path(file)]).chain(admin)).await;
     assert_eq!(created.code(), Some(0), "{}", created.stderr);
     cluster

@@ -1,6 +1,8 @@
 //! Services on real nodes: the sample, as its page explains it, and what becomes of it when nodes die.
 
-use crate::support::{ClusterExt, DevCluster, RunExt, Shell, exchange, in_time, one_node, until_some};
+use crate::support::{
+    ClusterExt, DevCluster, RunExt, Shell, code_blocks, exchange, in_time, one_node, until_some,
+};
 use serde_json::Value;
 use tests::{Cluster, Shape};
 
@@ -16,11 +18,7 @@ async fn the_page_shows_what_runs() {
     let (ports, listeners_line) = (dev.ports, dev.output.line_with("sample").await);
     assert!((11..14).all(|port| listeners_line.contains(&ports.address(port))), "{listeners_line}");
 
-    let block = test_support::read_page(PAGE)
-        .split("```sh\n")
-        .nth(1)
-        .and_then(|rest| rest.split("```").next())
-        .expect("commands");
+    let block = code_blocks(PAGE, &["sh"])[0];
     let commands = (1..=3).fold(block.to_owned(), |commands, node| {
         commands.replace(&format!("127.0.0.1:710{node}"), &ports.address(node))
     });

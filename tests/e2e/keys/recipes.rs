@@ -1,6 +1,6 @@
 //! Locks and other recipes on real nodes: their guarantees while programs and tasks start, wait and are disconnected.
 
-use crate::support::{ClusterExt, RunExt, ScratchDir, Shell, one_node, until};
+use crate::support::{ClusterExt, RunExt, ScratchDir, Shell, code_blocks, one_node, until};
 use client::{Client, Code, Error};
 use common::task::SpawnBoxed;
 use service_recipes::{Barrier, Counter, Election, HolderInfo, Lock, Queue, RwLock, Semaphore};
@@ -241,9 +241,9 @@ fn has_process(command: &str) -> bool {
 
 /// Runs the two requests of the manual that take the lock `backup`. Returns the lease and the fencing token.
 async fn lock_by_curl(node: &str) -> Option<(u64, u64)> {
-    let page = test_support::read_page("../docs/coordination.md");
-    let block = page.split("```sh\n").find(|block| block.contains("If-None-Match")).expect("the example");
-    let commands = block.split_once("```").expect("its end").0.replace("127.0.0.1:7101", node);
+    let blocks = code_blocks("../docs/coordination.md", &["sh"]);
+    let block = blocks.iter().find(|block| block.contains("If-None-Match")).expect("the example");
+    let commands = block.replace("127.0.0.1:7101", node);
     let folder = ScratchDir::new();
     let shell = Shell::new(folder.root(), node).with_variable("no_proxy", "*");
     let output = shell.run(&format!("{commands}echo \"$lease $token\"")).await;

@@ -1,15 +1,9 @@
 //! `docs/backup.md` on a cluster with TLS and tokens.
 
-use crate::support::{RunExt, Shell, one_node, until_some};
+use crate::support::{RunExt, Shell, code_blocks, one_node, until_some};
 use tests::Cluster;
 
 const PAGE: &str = "../docs/backup.md";
-
-/// The page's blocks of commands. Those marked `bash` are only for a cluster with tokens.
-fn blocks() -> impl Iterator<Item = &'static str> {
-    let fenced = test_support::read_page(PAGE).split("```").skip(1).step_by(2);
-    fenced.filter_map(|block| block.strip_prefix("sh\n").or_else(|| block.strip_prefix("bash\n")))
-}
 
 /// The page's commands work as written, the nightly backup with a token that can change nothing, and that backup restores.
 #[tokio::test(flavor = "multi_thread")]
@@ -42,7 +36,8 @@ async fn the_backup_page_is_true_with_tls_and_tokens() {
     until_some("the first token is known", async || as_admin("flotilla token list").await.ok()).await;
 
     let mut worker = None;
-    for block in blocks() {
+    // The blocks marked `bash` are only for a cluster with tokens.
+    for block in code_blocks(PAGE, &["sh", "bash"]) {
         // The worker stays in the foreground, and has only the nodes and what its command line gives it.
         if block.contains(" worker --env ") {
             worker = Some(shell().command(&format!("exec {block}")).spawn().unwrap());

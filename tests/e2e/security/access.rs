@@ -2,7 +2,8 @@
 
 use crate::support::zookeeper::{self, ZooKeeperConnection};
 use crate::support::{
-    Api, ClusterExt, NodeExt, RunExt, ScratchDir, SecuredCluster, ShapeExt, Shell, exchange, one_node, until,
+    Api, ClusterExt, NodeExt, RunExt, ScratchDir, SecuredCluster, ShapeExt, Shell, code_blocks, exchange,
+    one_node, until,
 };
 use serde_json::json;
 use std::time::Duration;
@@ -166,9 +167,7 @@ async fn every_listener_needs_a_token() {
 /// The page on security is true: its commands do what it says.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_security_page_is_true() {
-    let page = test_support::read_page("../docs/reference/security.md");
-    let blocks = page.split("```sh\n").skip(1).filter_map(|rest| Some(rest.split_once("```\n")?.0));
-    let blocks: Vec<&str> = blocks.collect();
+    let blocks = code_blocks("../docs/reference/security.md", &["sh"]);
     let [first, then] = blocks[..] else { panic!("the page has two blocks of commands: {blocks:?}") };
     let (ports, folder) = (Ports::take(2), ScratchDir::new());
     let shell = Shell::new(folder.root(), &ports.address(1));
