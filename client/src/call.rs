@@ -324,8 +324,8 @@ impl<'c> RetryingCall<'c> {
         }
     }
 
-    /// Waits for room among the calls in flight, and makes one attempt. `None` if its session was lost or its scope isolated
-    /// meanwhile, so that the caller must look again.
+    /// Waits for room among the calls in flight, and makes one attempt. `None` if its session was lost, its scope isolated or the
+    /// call cancelled meanwhile, so that the caller must look again.
     async fn attempt_within_limits(
         &mut self,
         ticket: Option<&OpenWriteGuard>,
@@ -353,12 +353,9 @@ impl<'c> RetryingCall<'c> {
             _ => None,
         };
         let queue = own.as_ref().map_or(reads.as_ref().unwrap_or(&lane), |(_, own, _)| own);
-        let result = self.send_attempt(queue, scope.filter(|_| own.is_none()), ticket).await;
-        let failure = total_failure(&result);
-        if let Some((scope, _, began)) = own
-            && failure.is_none_or(|failure| failure.cause != AttemptFailureCause::Cancelled)
-        {
-            let is_answered = failure.is_none_or(AttemptFailure::is_state_machine_result);
+        let result = self.send_attempt(queue, scope.filter(|_| own.is_none()), ticket).await?;
+        if let Some((scope, _, began)) = own {
+            let is_answered = total_failure(&result).is_none_or(AttemptFailure::is_state_machine_result);
             isolated.record_attempt(scope, is_answered, began.elapsed());
         }
         Some((aim, lane, result))
@@ -380,12 +377,13 @@ impl<'c> RetryingCall<'c> {
         if too_stale { (Consistency::Linearizable, None) } else { self.read_consistency }
     }
 
+    /// `None` if the call was cancelled before it was sent, which says nothing about the node or the group.
     async fn send_attempt(
         &mut self,
         lane: &Arc<NodeSendQueue>,
         shared_scope: Option<OperationScope>,
         ticket: Option<&OpenWriteGuard>,
-    ) -> Result<AttemptReply, AttemptFailure> {
+    ) -> Option<Result<AttemptReply, AttemptFailure>> {
         self.attempts += 1;
         let (consistency, seen) = self.read_consistency();
         let space = &self.options.space;
@@ -406,17 +404,19 @@ impl<'c> RetryingCall<'c> {
         self.current = Some(attempt.clone());
         let verdict = lane.submit_attempt(attempt.clone()).await;
         self.current = None;
-        match verdict {
+        Some(match verdict {
             Ok(verdict) => verdict,
             Err(_) if !attempt.try_withdraw() => Err(AttemptFailure::no_answer("sending stopped")),
-            Err(_) if self.send_condition.as_deref().is_some_and(SendCondition::is_cancelled) => {
-                Err(AttemptFailure::cancelled())
-            }
+            Err(_) if self.is_cancelled() => return None,
             Err(_) => {
                 let is_late = Instant::now() >= self.deadline;
                 Err(AttemptFailure::not_sent(if is_late { "deadline passed" } else { "sending stopped" }))
             }
-        }
+        })
+    }
+
+    fn is_cancelled(&self) -> bool {
+        self.send_condition.as_deref().is_some_and(SendCondition::is_cancelled)
     }
 
     async fn back_off(&self, retry_after: Option<Duration>) {

@@ -275,7 +275,6 @@ impl NodeRouter {
         );
         if let NodePreference::Leader(group) = aim
             && cannot_lead
-            && fault.cause != AttemptFailureCause::Cancelled
         {
             view.staleness = StaleViewEvidence::Misrouted;
             view.forget_leader(group, lane);

@@ -49,8 +49,6 @@ pub(crate) enum AttemptFailureCause {
     NoResponse,
     /// Its batch stalled, or the one ahead of it. The next attempt goes with those of its own group only.
     Isolated,
-    /// One of its callers left before it was sent, so it says nothing about the node or the group.
-    Cancelled,
     /// The address refuses connections.
     ConnectionRefused,
     /// The client and the node disagree about TLS.
@@ -90,14 +88,6 @@ impl AttemptFailure {
     pub(crate) fn isolated(outcome: FailureOutcome) -> Self {
         let fault = Self::transport_failure(outcome, "a batch for several groups has stalled".to_owned());
         Self { node_failed: false, cause: AttemptFailureCause::Isolated, ..fault }
-    }
-
-    pub(crate) fn cancelled() -> Self {
-        Self {
-            node_failed: false,
-            cause: AttemptFailureCause::Cancelled,
-            ..Self::not_sent("a caller has left")
-        }
     }
 
     fn transport_failure(outcome: FailureOutcome, message: String) -> Self {
@@ -199,7 +189,6 @@ impl AttemptFailure {
         !matches!(
             self.cause,
             AttemptFailureCause::NoResponse
-                | AttemptFailureCause::Cancelled
                 | AttemptFailureCause::ConnectionRefused
                 | AttemptFailureCause::Tls(_)
         )

@@ -155,7 +155,7 @@ impl SharedCallState {
 
 impl RetryingCall<'_> {
     async fn attempt_once(&mut self) -> Result<AnyOperationReply, AttemptFailure> {
-        loop {
+        while !self.is_cancelled() {
             let Some((aim, lane, result)) = self.attempt_within_limits(None).await else { continue };
             if let Some(fault) = total_failure(&result) {
                 self.core.directory.update_view_after_failure(aim, &lane, fault);
@@ -164,6 +164,7 @@ impl RetryingCall<'_> {
             }
             return result.map(|reply| reply.answered);
         }
+        Err(AttemptFailure::not_sent("a caller has left"))
     }
 }
 
