@@ -140,9 +140,7 @@ impl ZooKeeperEndpoint {
     /// Whether the cluster has reached [`FormatLevel::WHOLE_ZNODE_BATCHES`].
     pub(crate) fn runs_whole_batches(&self) -> bool {
         if !self.runs_whole_batches.load(Ordering::Relaxed) {
-            // A node without a disk has never been upgraded.
-            let level =
-                self.host.chunks().map_or(Some(FormatLevel::LATEST), |chunks| chunks.format_level().ok());
+            let level = self.host.format_level();
             self.runs_whole_batches
                 .fetch_or(level >= Some(FormatLevel::WHOLE_ZNODE_BATCHES), Ordering::Relaxed);
         }

@@ -166,6 +166,12 @@ impl Host {
             .ok_or_else(|| proto::Error::new(Code::Unavailable, "this node has no disk for files"))
     }
 
+    /// The cluster's format level; `None` until this node has a shard map. A host without a disk has no peers of an earlier release.
+    #[doc(hidden)]
+    pub fn format_level(&self) -> Option<proto::FormatLevel> {
+        self.node.chunks().map_or(Some(proto::FormatLevel::LATEST), Chunks::format_level_if_known)
+    }
+
     /// The cluster's time, for all expiry, retention and scheduling. It waits for the cluster only on first use, after 5 s
     /// without use, and after a pause.
     ///

@@ -92,11 +92,7 @@ impl AccessPolicyCache {
     pub(super) async fn has_format_level(&self) -> Result<bool, Status> {
         let learning = async {
             loop {
-                match self
-                    .host
-                    .chunks()
-                    .map_or(Some(FormatLevel::LATEST), |chunks| chunks.format_level_if_known())
-                {
+                match self.host.format_level() {
                     Some(level) => return level >= FormatLevel::ETCD_USERS,
                     None => sleep(LEVEL_POLL_INTERVAL).await,
                 }

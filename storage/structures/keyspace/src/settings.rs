@@ -355,17 +355,12 @@ impl SettingsStore {
     }
 }
 
-/// Only a simulated host lacks chunk storage, and it has no peers of an earlier release.
-pub(crate) fn cluster_format_level(host: &Host) -> Result<FormatLevel, proto::Error> {
-    host.chunks().map_or(Ok(FormatLevel::LATEST), |chunks| chunks.format_level())
-}
-
 /// A node of an earlier release would ignore the settings.
 fn check_format_level(host: &Host) -> Result<(), Error> {
-    match cluster_format_level(host) {
-        Ok(level) if level >= FormatLevel::CLUSTER_SETTINGS => Ok(()),
-        Ok(_) => Err(bad_request("this setting cannot change until `flotilla upgrade finish`".to_owned())),
-        Err(error) => Err(Error::Unavailable { attempts: 1, last: error.to_string() }),
+    match host.format_level() {
+        Some(level) if level >= FormatLevel::CLUSTER_SETTINGS => Ok(()),
+        Some(_) => Err(bad_request("this setting cannot change until `flotilla upgrade finish`".to_owned())),
+        None => Err(Error::Unavailable { attempts: 1, last: "this node has no shard map yet".to_owned() }),
     }
 }
 

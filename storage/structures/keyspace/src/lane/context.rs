@@ -5,7 +5,6 @@ use super::stamp::StampPool;
 use crate::key_monitor::KeyMonitor;
 use crate::outage::OutageDetector;
 use crate::script_host::SharedScriptState;
-use crate::settings::cluster_format_level;
 use crate::store::RedisStore;
 use proto::FormatLevel;
 use service_host::Host;
@@ -48,7 +47,7 @@ impl LaneContext {
     /// The format level that the cluster is known to have reached.
     pub(super) fn format_level(&self) -> FormatLevel {
         if self.level.load(Relaxed) < FormatLevel::LATEST.0
-            && let Ok(level) = cluster_format_level(&self.host)
+            && let Some(level) = self.host.format_level()
         {
             self.level.fetch_max(level.0, Relaxed);
         }
