@@ -69,9 +69,6 @@ const BATCH_CONFLICTS_MIN: u32 = 2 * BATCH_CONFLICTS_BEFORE_RESERVING;
 const ISOLATED_CONFLICTS_MIN: u32 = 4;
 const CONFLICT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How many executed typed writes can make up for later refusals.
-const TYPED_SURPLUS_MAX: usize = 64;
-
 const CONTENDED: Reply = Reply::Error(Cow::Borrowed("TRYAGAIN other clients change these keys all the time"));
 
 /// Why a lane returns a unit unexecuted. None of it has taken effect.
@@ -93,8 +90,6 @@ pub(crate) struct WriteLaneExecutor {
     speculation: SpeculationPolicy,
     /// Typed writes are a guess too: that the state machine will not decline them.
     typed_writes: SpeculationPolicy,
-    /// How many more were executed than refused. One client whose commands are always refused must not turn them off for all.
-    typed_surplus: usize,
     /// When a batch has last lost so many races that it reserved its keys.
     starved_at: Option<Instant>,
 }
@@ -147,17 +142,8 @@ impl WriteLaneExecutor {
         only_group: Option<GroupId>,
     ) -> Self {
         let reservations = HeldKeyReservations::new(context.store.clone());
-        let (speculation, typed_writes, typed_surplus, starved_at) = Default::default();
-        Self {
-            context,
-            schedule,
-            only_group,
-            reservations,
-            speculation,
-            typed_writes,
-            typed_surplus,
-            starved_at,
-        }
+        let (speculation, typed_writes, starved_at) = Default::default();
+        Self { context, schedule, only_group, reservations, speculation, typed_writes, starved_at }
     }
 
     /// Executes units, batching as many as fit into one transaction, and returns those that it did not execute. `known` was
@@ -331,12 +317,8 @@ impl WriteLaneExecutor {
             return Ok(None);
         };
         attempts.conflicts_before_typed = if refused > 0 { u32::MAX } else { attempts.conflicts + 1 };
-        let surplus = (self.typed_surplus + executed).checked_sub(refused);
-        self.typed_surplus = surplus.unwrap_or(0).min(TYPED_SURPLUS_MAX);
-        if surplus.is_none() {
-            self.typed_writes.record_miss();
-        } else if executed > 0 {
-            self.typed_writes.record_commit(Instant::now(), true);
+        self.typed_writes.record_guesses(Instant::now(), executed, refused);
+        if executed > 0 {
             self.speculation.record_commit(Instant::now(), false);
         }
         Ok(Some(outcomes))

@@ -18,6 +18,9 @@ const BUSY_TIME: Duration = Duration::from_millis(20);
 const PENALTY_MIN: u32 = 4;
 const PENALTY_MAX: u32 = 1_024;
 
+/// How many hits can make up for later misses, where an attempt has several guesses.
+const SURPLUS_HITS_MAX: usize = 64;
+
 /// See the [module](self).
 #[derive(Debug, Default)]
 pub(super) struct SpeculationPolicy {
@@ -25,6 +28,7 @@ pub(super) struct SpeculationPolicy {
     penalty: u32,
     /// What is left of the last penalty.
     attempts_to_skip: u32,
+    surplus_hits: usize,
 }
 
 impl SpeculationPolicy {
@@ -45,6 +49,18 @@ impl SpeculationPolicy {
     pub(super) fn record_miss(&mut self) {
         self.penalty = (2 * self.penalty + PENALTY_MIN).min(PENALTY_MAX);
         self.attempts_to_skip = self.penalty;
+    }
+
+    /// Records an attempt with one guess for each command. It is a miss only if the misses outnumber the recent hits, so that one client
+    /// whose commands always miss does not stop the guesses for all.
+    pub(super) fn record_guesses(&mut self, now: Instant, hits: usize, misses: usize) {
+        let surplus = (self.surplus_hits + hits).checked_sub(misses);
+        self.surplus_hits = surplus.unwrap_or(0).min(SURPLUS_HITS_MAX);
+        match surplus {
+            None => self.record_miss(),
+            Some(_) if hits > 0 => self.record_commit(now, true),
+            Some(_) => {}
+        }
     }
 }
 
@@ -74,6 +90,17 @@ mod tests {
     fn misses_make_guesses_rare() {
         assert!(count_guesses(1) < 20 && count_guesses(3) < 100);
         assert!(count_guesses(100) > 9_500);
+    }
+
+    /// Earlier hits outweigh a few misses, but not for long.
+    #[test]
+    fn hits_make_up_for_a_bounded_number_of_misses() {
+        let (mut policy, now) = (SpeculationPolicy::default(), Instant::now());
+        policy.record_guesses(now, 10 * SURPLUS_HITS_MAX, 1);
+        policy.record_guesses(now, 0, SURPLUS_HITS_MAX);
+        assert!(policy.begin_attempt(now));
+        policy.record_guesses(now, 0, 1);
+        assert!(!policy.begin_attempt(now));
     }
 
     /// The first command after a pause is read linearizably.
