@@ -1,8 +1,8 @@
 //! A Redis client's connection, with just enough of the protocol for the workloads.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use raftstore::Stream;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
 /// A connection with one command in flight.
 pub struct RedisConnection(BufReader<Box<dyn Stream>>);
@@ -12,7 +12,7 @@ impl RedisConnection {
         Self(BufReader::new(stream))
     }
 
-    /// Sends a command, and returns its reply's last line, which is the value of a bulk string.
+    /// Sends a command, and returns its reply's line, or the value of a bulk string.
     ///
     /// # Errors
     /// If the reply is an error, or the connection ends.
@@ -26,17 +26,18 @@ impl RedisConnection {
         self.0.write_all(&request).await?;
         let line = self.read_line().await?;
         ensure!(!line.starts_with('-'), "{line}");
-        if line.starts_with('$') && line != "$-1" { self.read_line().await } else { Ok(line) }
+        let Some(length) = line.strip_prefix('$').filter(|length| *length != "-1") else { return Ok(line) };
+        let mut value = vec![0; length.parse::<usize>()? + "\r\n".len()];
+        self.0.read_exact(&mut value).await?;
+        value.truncate(value.len() - "\r\n".len());
+        Ok(String::from_utf8(value)?)
     }
 
-    /// How many commands the node has sent as typed writes. The rest of the reply stays unread.
-    pub async fn count_typed_writes(mut self) -> Result<u64> {
-        self.call(&[b"INFO", b"stats"]).await?;
-        loop {
-            if let Some(count) = self.read_line().await?.strip_prefix("typed_writes_processed:") {
-                return Ok(count.parse()?);
-            }
-        }
+    /// How many commands the node has sent as typed writes.
+    pub async fn count_typed_writes(&mut self) -> Result<u64> {
+        let statistics = self.call(&[b"INFO", b"stats"]).await?;
+        let count = statistics.lines().find_map(|line| line.strip_prefix("typed_writes_processed:"));
+        Ok(count.context("INFO does not count typed writes")?.parse()?)
     }
 
     async fn read_line(&mut self) -> Result<String> {
