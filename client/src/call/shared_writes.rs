@@ -2,7 +2,8 @@
 //!
 //! Each write has its own stamp. The call gets one attempt, so that one caller's key holds up no other: a write that certainly had no
 //! effect is returned, and its caller sends it alone. One whose outcome is unknown is returned with its stamp, under which
-//! its caller retries it. So is one that waits for a lock, because its stamp holds its place in the queue.
+//! its caller retries it. So is one that waits for a lock, because its stamp holds its place in the queue. It keeps that place only
+//! briefly: an open stamp also holds back its session's window, and with it the writes to the shard's other keys.
 //!
 //! No caller can cancel the call by dropping it. Instead, it is not sent if one of them has left, or if it has waited so long that
 //! one may have.
@@ -169,16 +170,28 @@ impl RetryingCall<'_> {
 }
 
 impl SharedWriteReply {
-    /// Retries an unsettled write until its deadline, or until `cancel_flag` is set. Any other reply stays as it is.
+    /// Retries an unsettled write until its deadline, or until `cancel_flag` is set. One that still waits for a lock after half a
+    /// second is returned. Any other reply stays as it is.
     pub async fn settle(self, cancel_flag: Option<Arc<AtomicBool>>) -> Self {
         let Self::Unsettled(unsettled) = self else { return self };
         let UnsettledWrite { client, write, ticket, fault, deadline } = *unsettled;
         let mut call = RetryingCall::new(&client.core, write, &client.options, deadline);
         (call.attempts, call.unsettled) = (1, fault.outcome != FailureOutcome::None);
         call.last = Some(fault);
-        call.send_condition =
-            cancel_flag.map(|flag| Arc::new(SendCondition { until: deadline, cancel_flags: vec![flag] }));
-        match timeout_at(deadline, call.retry_with_stamp(Some(&ticket))).await {
+        let retries = async {
+            loop {
+                let was_unsettled = call.unsettled;
+                let until = if was_unsettled { deadline } else { Instant::now() + STALL_TIME };
+                let cancel_flags = Vec::from_iter(cancel_flag.clone());
+                call.send_condition = Some(Arc::new(SendCondition { until, cancel_flags }));
+                let result = call.retry_with_stamp(Some(&ticket)).await;
+                // If its outcome has become unknown meanwhile, it has until the deadline.
+                if result.is_ok() || call.unsettled == was_unsettled {
+                    return result;
+                }
+            }
+        };
+        match timeout_at(deadline, retries).await {
             Ok(Ok(Some(reply))) => Self::from_reply(reply),
             Ok(Ok(None)) => Self::NotExecuted,
             Ok(Err(error)) => Self::from_error(error),

@@ -113,6 +113,32 @@ async fn retries_end_with_their_caller() {
     }
 }
 
+/// A write waits out a brief lock. A longer one returns it long before its deadline, unless its outcome has become unknown.
+#[tokio::test(start_paused = true)]
+async fn a_lock_holds_a_shared_write_only_briefly() {
+    for (lock_ms, loses_replies, is_written) in
+        [(200, false, true), (2_000, false, false), (2_000, true, true)]
+    {
+        let network = Network::calm();
+        let client = network.client().await;
+        network.state().locked.insert(b"k");
+        let reply = client.try_write_together(vec![put("k")], Vec::new()).await.remove(0);
+        assert!(matches!(reply, SharedWriteReply::Unsettled(_)), "{reply:?}");
+        network.state().faults.drop_reply = f64::from(loses_replies);
+        let (reply, ()) = join(reply.settle(None), async {
+            sleep(Duration::from_millis(lock_ms)).await;
+            network.state().locked.clear();
+            network.state().faults.drop_reply = 0.0;
+        })
+        .await;
+        assert_eq!(writes_of(&network, "k"), u64::from(is_written), "{lock_ms} ms: {reply:?}");
+        assert!(matches!(
+            (&reply, is_written),
+            (SharedWriteReply::Written, true) | (SharedWriteReply::NotExecuted, false)
+        ));
+    }
+}
+
 /// Callers that leave do not make the client doubt the leader.
 #[tokio::test(start_paused = true)]
 async fn a_cancelled_call_keeps_the_view() {

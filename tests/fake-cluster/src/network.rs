@@ -66,6 +66,8 @@ pub struct State {
     pub hung: BTreeSet<u64>,
     /// Groups without a quorum. A node holds a batch with any of their keys until its deadline.
     pub stalled: BTreeSet<u64>,
+    /// Keys that a pending transaction holds.
+    pub locked: BTreeSet<&'static [u8]>,
     /// Nodes that refuse connections.
     pub down: BTreeSet<u64>,
     /// Followers forward instead of answering "not leader".
@@ -110,6 +112,7 @@ impl Network {
             faults,
             hung: BTreeSet::new(),
             stalled: BTreeSet::new(),
+            locked: BTreeSet::new(),
             down: BTreeSet::new(),
             forwarding: false,
             refusals: Vec::new(),
@@ -338,6 +341,9 @@ impl State {
             let code = Code::WrongGroup { shard, to: None, epoch: Epoch(self.epoch) };
             return Some(Err(Error::new(code, "it is on its way")));
         }
+        if item.operation.key().is_some_and(|key| self.locked.contains(key)) {
+            return Some(Err(Error::new(Code::Contended, "a pending transaction holds the key")));
+        }
         if self.rng.random_bool(refused) {
             return Some(Err(Error::new(Code::NoLeader, "election under way")));
         }
@@ -393,7 +399,7 @@ impl Drop for UnderWay<'_> {
 }
 
 fn refused(error: &Error) -> bool {
-    matches!(error.code, Code::NoLeader | Code::NotLeader { .. } | Code::WrongGroup { .. })
+    matches!(error.code, Code::NoLeader | Code::NotLeader { .. } | Code::WrongGroup { .. } | Code::Contended)
 }
 
 fn item_count(body: &[u8]) -> usize {

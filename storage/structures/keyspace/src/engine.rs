@@ -243,10 +243,12 @@ impl CommandEngine {
                 }
                 Ok(LaneOutcome::Sent(sent)) => {
                     let (commands, mut outcomes) = *sent;
-                    match outcomes.remove(0).settle(has_departed.clone()).await {
-                        Some(reply) => return Ok(Some(vec![reply])),
-                        None => (commands, None),
+                    if let Some(reply) = outcomes.remove(0).settle(has_departed.clone()).await {
+                        return Ok(Some(vec![reply]));
                     }
+                    // Its key may stay locked, so it must probe rather than be sent again.
+                    self.outage.record_stall();
+                    (commands, None)
                 }
                 Err(_) => {
                     let reply = match has_departed.is_some_and(|flag| flag.load(Ordering::Relaxed)) {
