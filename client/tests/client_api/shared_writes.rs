@@ -121,6 +121,7 @@ async fn a_lock_holds_a_shared_write_only_briefly() {
     {
         let network = Network::calm();
         let client = network.client().await;
+        network.state().forwarding = true;
         network.state().locked.insert(b"k");
         let reply = client.try_write_together(vec![put("k")], Vec::new()).await.remove(0);
         assert!(matches!(reply, SharedWriteReply::Unsettled(_)), "{reply:?}");
