@@ -5,6 +5,7 @@ Each knows all three nodes, with that one first. One of each kind connects befor
 
 import logging
 import os
+import signal
 import subprocess
 import sys
 from collections.abc import Callable
@@ -31,7 +32,9 @@ def go_client(cluster: harness.Cluster) -> Writer:
     """A new process writes, and a lasting one must see that."""
     nodes, key = endpoints_of(cluster), os.urandom(4).hex()
     command = etcdctl_command(nodes, "watch", key, "--rev=1")
-    events = cluster.start("timeout", "300", *command, stdout=subprocess.PIPE, text=True).popen.stdout
+    # `timeout` cannot pass SIGKILL on to etcdctl.
+    watcher = cluster.start("timeout", "300", *command, stop_signal=signal.SIGTERM, stdout=subprocess.PIPE, text=True)
+    events = watcher.popen.stdout
 
     def write() -> bool:
         put = subprocess.run(
