@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
 """Measures the figures of docs/reference/performance.md with one binary, and writes the page's tables and plots.
 
-    bench/figures.py target/dist/flotilla                      # all sections, in about five hours
-    bench/figures.py target/dist/flotilla --list               # their times, peers and state
+    bench/figures.py target/pgo/flotilla --build profile-guided   # all sections, in about four hours
+    bench/figures.py target/pgo/flotilla --list                   # their times, peers and state
     bench/figures.py target/dist/flotilla --only etcd,valkey --allow-mixed
-    bench/figures.py target/debug/flotilla --quick             # tiny sizes, into a copy of the page
+    bench/figures.py target/debug/flotilla --quick                # tiny sizes, into a copy of the page
 
 Each section's results are stored when it ends, so the same command resumes an interrupted run. Peers must be in PATH,
 and TMPDIR chooses the disk. The exit code is 1 if a section failed or lacked a peer, or if the page was not written.
