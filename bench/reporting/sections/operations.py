@@ -105,7 +105,7 @@ def render_move(records: Records) -> str:
         p99 = (run.where(name=f"reads of other shards {when}").values("p99_ms") for when in ("at rest", "during moves"))
         return [rate, spread(moves("seconds"), " s"), f"{number(max(moves('gap_max_ms')))} ms", *map(median, p99)]
 
-    header = "Moving a shard of 1 GiB | Time | Longest gap between writes | p99 ms of other shards' reads, before | During it"
+    header = "Moving a shard of 256 MiB | Time | Longest gap between writes | p99 ms of other shards' reads, before | During it"
     return table(header, (cells(*each) for each in records.by("run")))
 
 
@@ -118,7 +118,7 @@ def render_rolling(records: Records) -> str:
 
 
 def move(rate_mib: int) -> Run:
-    sizes = "--shard-mib <1024|1> --moves <3|1> --rest-seconds <60|1>"
+    sizes = "--shard-mib <256|1> --moves <3|1> --rest-seconds <30|1>"
     cluster = LocalCluster(("groups=2",), (f"shard throttle --moves-max 4 --copy-bytes-per-second {rate_mib}MiB",))
     return Run(f"flotilla bench move {sizes}", f"at {rate_mib} MiB/s", cluster)
 
@@ -175,6 +175,6 @@ SECTIONS = [
         [Run("flotilla bench agree --count <500|10> --seconds 1", cluster=LocalCluster(("groups=2",)))],
         render_transactions,
     ),
-    Section("move", 20, [move(8), move(16)], render_move),
+    Section("move", 6, [move(8), move(16)], render_move),
     Section("rolling", 1, [Run("flotilla bench rolling --clients <50|2> --seconds <10|1>")], render_rolling),
 ]
