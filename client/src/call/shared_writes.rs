@@ -49,6 +49,8 @@ pub enum SharedWriteReply {
     TreeOutcome(Result<TreeOutcome, TreeRefusal>),
     /// It has had no effect, and never will. Sent alone, it would be retried or get its exact error.
     NotExecuted,
+    /// The same, after it has waited in vain for a lock. Sent again, it may wait as long.
+    Stalled,
     /// It must be sent again under its stamp, which [`settle`](Self::settle) does.
     Unsettled(Box<UnsettledWrite>),
     /// It may have taken effect, and its deadline has passed.
@@ -171,7 +173,7 @@ impl RetryingCall<'_> {
 
 impl SharedWriteReply {
     /// Retries an unsettled write until its deadline, or until `cancel_flag` is set. One that still waits for a lock after half a
-    /// second is returned. Any other reply stays as it is.
+    /// second has [stalled](Self::Stalled). Any other reply stays as it is.
     pub async fn settle(self, cancel_flag: Option<Arc<AtomicBool>>) -> Self {
         let Self::Unsettled(unsettled) = self else { return self };
         let UnsettledWrite { client, write, ticket, fault, deadline } = *unsettled;
@@ -194,6 +196,7 @@ impl SharedWriteReply {
         match timeout_at(deadline, retries).await {
             Ok(Ok(Some(reply))) => Self::from_reply(reply),
             Ok(Ok(None)) => Self::NotExecuted,
+            Ok(Err(Error::Unavailable { .. })) if !call.is_cancelled() => Self::Stalled,
             Ok(Err(error)) => Self::from_error(error),
             Err(_) => Self::from_error(call.deadline_error()),
         }

@@ -135,8 +135,30 @@ async fn a_lock_holds_a_shared_write_only_briefly() {
         assert_eq!(writes_of(&network, "k"), u64::from(is_written), "{lock_ms} ms: {reply:?}");
         assert!(matches!(
             (&reply, is_written),
-            (SharedWriteReply::Written, true) | (SharedWriteReply::NotExecuted, false)
+            (SharedWriteReply::Written, true) | (SharedWriteReply::Stalled, false)
         ));
+    }
+}
+
+/// A write that ends because its caller has left or its session is lost reports no stall, although it has met a lock.
+#[tokio::test(start_paused = true)]
+async fn only_a_lasting_lock_is_a_stall() {
+    for departs in [true, false] {
+        let (network, flag) = (Network::calm(), Arc::new(AtomicBool::new(false)));
+        let client = network.client().await;
+        client.put("k", "first").await.expect("the network is calm");
+        network.state().locked.insert(b"k");
+        let reply = client.try_write_together(vec![put("k")], Vec::new()).await.remove(0);
+        assert!(matches!(reply, SharedWriteReply::Unsettled(_)), "{reply:?}");
+        let (reply, ()) = join(reply.settle(Some(flag.clone())), async {
+            sleep(Duration::from_millis(100)).await;
+            flag.store(departs, Ordering::Release);
+            network.state().machine.forget_sessions();
+            network.state().locked.clear();
+        })
+        .await;
+        assert!(matches!(reply, SharedWriteReply::NotExecuted), "{departs}: {reply:?}");
+        assert_eq!(network.value("k"), "first");
     }
 }
 

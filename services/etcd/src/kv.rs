@@ -221,7 +221,7 @@ async fn commit(
         ValueSnapshot::default().compile(transaction, false);
         match Box::pin(attempt.settle(None)).await {
             SharedWriteReply::TreeOutcome(outcome) => return Ok(outcome?),
-            SharedWriteReply::NotExecuted => {}
+            SharedWriteReply::NotExecuted | SharedWriteReply::Stalled => {}
             _ => return Err(Status::TIMEOUT),
         }
     }

@@ -104,7 +104,7 @@ impl BatchScheduler {
         let membership = BatchMembership(Arc::default());
         let has_departed = Some(membership.0.clone());
         self.running.push(Box::pin(async move {
-            let outcomes = vec![outcome.settle(has_departed).await.into()];
+            let outcomes = vec![outcome.settle(has_departed).await];
             FinishedBatch {
                 key,
                 commands: [command].into(),

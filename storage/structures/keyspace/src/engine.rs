@@ -36,6 +36,7 @@ use crate::read_cache::{ReadCache, ReadRequest, StoreKey};
 use crate::receipts::ledger::ReceiptLedger;
 use crate::reply::{REPLY_BYTES_MAX, Reply, total_reply_bytes};
 use crate::script_host::SharedScriptState;
+use crate::shared_outcome::SharedCommandOutcome;
 use crate::size::KEYS_MAX;
 use crate::store::{RedisStore, cluster_error_reply, unanswered_error, within};
 use crate::sweep::run_sweep;
@@ -243,11 +244,12 @@ impl CommandEngine {
                 }
                 Ok(LaneOutcome::Sent(sent)) => {
                     let (commands, mut outcomes) = *sent;
-                    if let Some(reply) = outcomes.remove(0).settle(has_departed.clone()).await {
-                        return Ok(Some(vec![reply]));
+                    match outcomes.remove(0).settle(has_departed.clone()).await {
+                        SharedCommandOutcome::Answered(reply) => return Ok(Some(vec![reply])),
+                        // Its key may stay locked, so it must probe rather than be sent again.
+                        SharedCommandOutcome::Stalled => self.outage.record_stall(),
+                        SharedCommandOutcome::NotExecuted | SharedCommandOutcome::Unsettled(..) => {}
                     }
-                    // Its key may stay locked, so it must probe rather than be sent again.
-                    self.outage.record_stall();
                     (commands, None)
                 }
                 Err(_) => {

@@ -8,6 +8,7 @@ use crate::receipts::PendingDelivery;
 use crate::resp;
 use crate::scan::ScanRequest;
 use crate::scripts::ScriptCache;
+use crate::shared_outcome::SharedCommandOutcome;
 use crate::unit::{AtomicCommandBatch, ValidatedCommand};
 use crate::watch::WatchedKeys;
 use crate::watch_condition::WatchConditions;
@@ -132,7 +133,10 @@ impl CommandEngine {
         let outcomes = self.execute_shared_batch(key, (commands, 1), has_departed.clone()).await;
         let mut replies = Vec::with_capacity(outcomes.len());
         for outcome in outcomes {
-            replies.push(outcome.settle(Some(has_departed.clone())).await.map(BasicReply::from));
+            replies.push(match outcome.settle(Some(has_departed.clone())).await {
+                SharedCommandOutcome::Answered(reply) => Some(reply.into()),
+                _ => None,
+            });
         }
         replies
     }

@@ -15,6 +15,8 @@ pub enum SharedCommandOutcome {
     Answered(Reply),
     /// It has had no effect, and its client executes it alone.
     NotExecuted,
+    /// The same, after it has waited in vain for a lock.
+    Stalled,
     /// Its client must [retry](Self::settle) this write, so that the others need not wait for that.
     Unsettled(SharedWriteReply, fn(i64) -> Reply),
 }
@@ -26,6 +28,7 @@ impl SharedCommandOutcome {
             SharedWriteReply::Written => Self::Answered(Reply::OK),
             SharedWriteReply::Counted(result) => Self::Answered(to_reply(result)),
             SharedWriteReply::NotExecuted | SharedWriteReply::Declined(_) => Self::NotExecuted,
+            SharedWriteReply::Stalled => Self::Stalled,
             SharedWriteReply::Unsettled(_) => Self::Unsettled(reply, to_reply),
             SharedWriteReply::Unknown(error) => Self::Answered(cluster_error_reply(&error)),
             other => unreachable!("no command was sent as a write with the reply {other:?}"),
@@ -37,15 +40,14 @@ impl SharedCommandOutcome {
         if let Self::Answered(reply) = self { Some(reply) } else { None }
     }
 
-    /// Retries an unsettled write unless `has_departed` is set, and returns its reply; `None` if it has had no effect.
-    pub async fn settle(self, has_departed: Option<Arc<AtomicBool>>) -> Option<Reply> {
-        let settled = match self {
+    /// Retries an unsettled write unless `has_departed` is set. Any other outcome stays as it is.
+    pub async fn settle(self, has_departed: Option<Arc<AtomicBool>>) -> Self {
+        match self {
             Self::Unsettled(write, to_reply) => {
                 Self::from_write(Box::pin(write.settle(has_departed)).await, to_reply)
             }
             settled => settled,
-        };
-        if let Self::Answered(reply) = settled { Some(reply) } else { None }
+        }
     }
 }
 
