@@ -1,6 +1,6 @@
 //! What the clients see during one interval of the move benchmark.
 
-use super::shard::{POLL_INTERVAL, ShardCutover, WRITE_HISTORY};
+use super::shard::{POLL_INTERVAL, REPORT_TIMEOUT, ShardCutover};
 use crate::tally::LatencyStats;
 use crate::tasks::lock;
 use anyhow::{Context, Result};
@@ -9,6 +9,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
+
+/// How long write times are kept. A move ends long after its cutover, because the destination first verifies the whole shard.
+const WRITE_HISTORY: Duration = Duration::from_secs(3_600);
+
+/// A write's time is dropped if those around it are this close, which bounds the history at any rate of writes.
+const GAP_RESOLUTION: Duration = Duration::from_millis(1);
 
 /// Statistics of one interval: the baseline, a move, or the time between moves.
 pub(super) struct IntervalStats {
@@ -53,6 +59,9 @@ impl IntervalStats {
     fn record_write_time(&mut self, now: Instant) {
         if let Some(&last) = self.written.back() {
             self.longest_gap = self.longest_gap.max(now - last);
+        }
+        if self.written.iter().nth_back(1).is_some_and(|earlier| now - *earlier <= GAP_RESOLUTION) {
+            self.written.pop_back();
         }
         self.written.push_back(now);
         while self.written.get(1).is_some_and(|second| now - *second > WRITE_HISTORY) {
@@ -109,7 +118,7 @@ pub(super) async fn wait_for_write_gap(
             sleep(POLL_INTERVAL).await;
         }
     };
-    timeout(WRITE_HISTORY / 2, looking).await.context("nothing was written around the switch of a move")
+    timeout(REPORT_TIMEOUT, looking).await.context("nothing was written around the switch of a move")
 }
 
 #[cfg(test)]
@@ -131,5 +140,17 @@ mod tests {
         assert_eq!(seen.longest_gap, Duration::from_millis(100));
         seen.record_write_time(at(240) + WRITE_HISTORY);
         assert_eq!(seen.gap_at(&switch(195, 230)), None, "not remembered any more");
+    }
+
+    /// The gap at a switch is still exact after a minute of writes, whose times take little memory.
+    #[test]
+    fn a_gap_outlasts_the_verification() {
+        let began = Instant::now();
+        let at = |us: u64| began + Duration::from_micros(us);
+        let mut seen = IntervalStats { written: VecDeque::from([at(0)]), ..IntervalStats::default() };
+        (1..=53).chain(353..600_000).for_each(|step| seen.record_write_time(at(100 * step)));
+        let switch = ShardCutover { freeze_requested_at: at(5_000), served_at: at(30_000) };
+        assert_eq!(seen.gap_at(&switch), Some(Duration::from_millis(30)));
+        assert!(seen.written.len() <= 120_000, "{} times", seen.written.len());
     }
 }

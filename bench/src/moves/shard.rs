@@ -9,8 +9,8 @@ use tokio::time::{Instant, sleep, timeout};
 /// How often the bench looks for the end of a move.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How long write times are kept; a move's end is known much sooner after its cutover.
-pub(super) const WRITE_HISTORY: Duration = Duration::from_secs(10);
+/// How long the bench waits after a move for its report, and for a write that follows its cutover.
+pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A move's cutover, as seen by the node that drove the move.
 #[derive(Clone, Copy, Debug)]
@@ -99,7 +99,7 @@ impl<'a> MovingShard<'a> {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(WRITE_HISTORY / 2, looking).await.ok().transpose()
+        timeout(REPORT_TIMEOUT, looking).await.ok().transpose()
     }
 
     async fn get_json(&self, node: &str, path: &str) -> Result<Value> {
