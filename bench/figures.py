@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures the figures of docs/reference/performance.md with one binary, and writes the page's tables and plots.
 
-    bench/figures.py target/pgo/flotilla --build profile-guided   # all sections, in about four hours
+    bench/figures.py target/pgo/flotilla --build profile-guided   # all sections, which takes hours
     bench/figures.py target/pgo/flotilla --list                   # their times, peers and state
     bench/figures.py target/dist/flotilla --only etcd,valkey --allow-mixed
     bench/figures.py target/debug/flotilla --quick                # tiny sizes, into a copy of the page
