@@ -49,7 +49,7 @@ pub enum SharedWriteReply {
     TreeOutcome(Result<TreeOutcome, TreeRefusal>),
     /// It has had no effect, and never will. Sent alone, it would be retried or get its exact error.
     NotExecuted,
-    /// The same, after it has waited in vain for a lock. Sent again, it may wait as long.
+    /// The same, after it has met a lock and waited in vain, for the lock or for a leader. Sent again, it may wait as long.
     Stalled,
     /// It must be sent again under its stamp, which [`settle`](Self::settle) does.
     Unsettled(Box<UnsettledWrite>),

@@ -15,7 +15,7 @@ pub enum SharedCommandOutcome {
     Answered(Reply),
     /// It has had no effect, and its client executes it alone.
     NotExecuted,
-    /// The same, after it has waited in vain for a lock.
+    /// The same, after it has met a lock and waited in vain, for the lock or for a leader.
     Stalled,
     /// Its client must [retry](Self::settle) this write, so that the others need not wait for that.
     Unsettled(SharedWriteReply, fn(i64) -> Reply),
