@@ -3,7 +3,7 @@
 #   docker build -f deploy/Dockerfile -t flotilla .
 #
 # That builds the profile dist. --build-arg PROFILE=release or PROFILE=quick builds faster and runs slower;
-# docs/reference/builds.md has the times. To use a crate mirror, pass cargo's configuration as a secret, which stays out of
+# docs/internals/builds.md has the times. To use a crate mirror, pass cargo's configuration as a secret, which stays out of
 # the image: --secret id=cargo,src=$HOME/.cargo/config.toml
 #
 # With --build-context binary=DIR, the image takes DIR/flotilla and compiles nothing. A release passes the binary of deploy/pgo.

@@ -1,5 +1,5 @@
 // Only rustdoc reads the page, so that the crate also builds without the repository around it, as after `cargo vendor`.
-#![cfg_attr(doc, doc = include_str!("../../docs/rust-client.md"))]
+#![cfg_attr(doc, doc = include_str!("../../docs/use/keys/rust-client.md"))]
 //!
 //! # How the client works
 //! A cluster loses messages, changes leaders and restarts nodes, yet an application needs an accurate result for each `put`:

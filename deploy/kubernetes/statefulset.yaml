@@ -150,7 +150,7 @@ spec:
             - { name: data, mountPath: /var/lib/flotilla }
             - { name: credentials, mountPath: /etc/flotilla, readOnly: true }
       volumes:
-        # docs/reference/deployment.md shows how to create it. The mode is 0440: only fsGroup may read it.
+        # docs/operate/deploy.md shows how to create it. The mode is 0440: only fsGroup may read it.
         - { name: credentials, secret: { secretName: flotilla, defaultMode: 288 } }
   volumeClaimTemplates:
     - metadata:

@@ -66,7 +66,7 @@ pub const MOVES_PER_SIDE_MAX: u32 = 2;
 pub const MOVES_DEFAULT: u32 = 4;
 
 /// The default total bandwidth of shard copies, in bytes per second. It leaves enough for clients; see
-/// `docs/architecture/shards.md`.
+/// `docs/internals/architecture/shards.md`.
 pub const COPY_BYTES_PER_SECOND_DEFAULT: u64 = 8 << 20;
 
 /// The default failure timeout, in milliseconds: how long a node may be silent before it counts as dead.

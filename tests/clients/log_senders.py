@@ -252,7 +252,7 @@ class NodeRelay:
 
 def check_documented_rsyslog(folder: Path) -> None:
     """The manual's configuration loses no line while no node answers, nor when one fails with lines in flight."""
-    manual = (Path(__file__).parents[2] / "docs/syslog.md").read_text()
+    manual = (Path(__file__).parents[2] / "docs/use/logs/syslog.md").read_text()
     port = free_port()
     rules = (
         manual.split('`module(load="omrelp")')[1].split("`")[0].replace("NODE", SYSLOG[0]).replace("5514", str(port))

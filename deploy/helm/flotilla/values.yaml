@@ -1,4 +1,4 @@
-# docs/reference/helm.md explains growth, secrets and backups.
+# docs/operate/helm.md explains growth, secrets and backups.
 
 # The number of nodes, at least 3. Before you lower it, drain and delete the last nodes.
 replicas: 3

@@ -10,7 +10,7 @@
 //!   tus clients, console page ─▶ tus ──────────┘
 //! ```
 //!
-//! docs/files.md has examples.
+//! docs/use/files/README.md has examples.
 //!
 //! # What is missing
 //! - A request gets at most one range.

@@ -12,7 +12,7 @@
 //!   the console ◀── page ◀──────────────────────┘                          │
 //!   Grafana, logcli ◀── loki_api ◀── service_logql ◀───────────────────────┘
 //! ```
-//! A reader holds its own cursor, so any node can continue any search. docs/logs.md has examples.
+//! A reader holds its own cursor, so any node can continue any search. docs/use/logs/README.md has examples.
 //!
 //! # What is missing
 //! - Loki's routes for volumes, patterns, detected fields and deletion. Tenants are not kept apart: `X-Scope-OrgID` only becomes a label.

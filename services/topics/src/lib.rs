@@ -9,7 +9,7 @@
 //!   polls, events, WebSockets ──▶ consume, socket ──▶ cursor ─────────┼──▶ service_partitions
 //!   a program's transaction ──▶ space `flotilla-topics` ──▶ inbox ────┘
 //! ```
-//! A reader holds its own offsets, so any node can continue any read. docs/topics.md has examples.
+//! A reader holds its own offsets, so any node can continue any read. docs/use/messaging/topics.md has examples.
 //!
 //! # What is missing
 //! - Readers over HTTP do not share a group's partitions among themselves: each names the partitions that it reads.

@@ -1,7 +1,7 @@
 """A large Kubernetes restarts on nodes with 1 GiB: kubernetes_sizing.py FLOTILLA FOLDER [TYPES SECRETS_MB]
 
 FOLDER has Kubernetes' programs. By default there are 300 custom resource types and 300 MB of Secrets. The API server
-restarts alone, and then with all nodes, which read the values from disk. Each step prints the figures for docs/etcd.md.
+restarts alone, and then with all nodes, which read the values from disk. Each step prints the figures for docs/use/etcd/README.md.
 """
 
 import base64

@@ -109,7 +109,7 @@ def check_credentials():
 
 
 def create_users(endpoints: list[str], *login: str) -> None:
-    """The commands of docs/etcd-users.md."""
+    """The commands of docs/use/etcd/users.md."""
     commands = ["user add root:secret", "role add shop", "role grant-permission shop --prefix readwrite /shop/"]
     for command in [*commands, "user add shop:first", "user grant-role shop shop", "auth enable"]:
         etcdctl(endpoints, *login, *command.split())

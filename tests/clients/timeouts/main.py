@@ -29,7 +29,7 @@ from harness import TIMEOUT_S, Cluster, Process, installed, wait_for
 from harness.security import CA_VARIABLES
 
 HERE = Path(__file__).resolve().parent
-PAGE = (HERE / "../../../docs/reference/client-timeouts.md").read_text()
+PAGE = (HERE / "../../../docs/use/applications/client-timeouts.md").read_text()
 SNIPPETS = dict(
     re.findall(r"^## ([^\n]+)\n(?:(?!^## ).)*?^```(?:python|js)\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
 )

@@ -1,4 +1,4 @@
-"""A cluster that is set up as docs/zookeeper-programs.md says, and a real ZooKeeper to import from."""
+"""A cluster that is set up as docs/use/zookeeper/programs.md says, and a real ZooKeeper to import from."""
 
 import socket
 import subprocess

@@ -1,4 +1,4 @@
-//! `docs/rust-client.md` as a reader uses it: its examples are compiled outside the checkout and run against real nodes.
+//! `docs/use/keys/rust-client.md` as a reader uses it: its examples are compiled outside the checkout and run against real nodes.
 
 use crate::support::{ChildExt, ClusterExt, NodeExt, ScratchDir, code_blocks, in_time, one_node, until};
 use client::{Client, Code, Error, Range};
@@ -9,7 +9,7 @@ use std::process::Stdio;
 use tests::{Cluster, Shape, run};
 use tokio::process::Command;
 
-const PAGE: &str = "../docs/rust-client.md";
+const PAGE: &str = "../docs/use/keys/rust-client.md";
 const ROOT: &str = "..";
 
 /// The most crates that the client may need without TLS.

@@ -26,7 +26,8 @@ async fn alerts_have_their_series() {
     })
     .await;
     let page = port.get("/metrics").await.text();
-    let manual = std::fs::read_to_string("../docs/etcd-monitoring.md").expect("a test runs in its package");
+    let manual =
+        std::fs::read_to_string("../docs/use/etcd/monitoring.md").expect("a test runs in its package");
     let cells =
         manual.lines().filter(|line| line.starts_with("| `etcd")).filter_map(|row| row.split('|').nth(2));
     let names = Vec::from_iter(cells.flat_map(|cell| cell.split('`')).filter(|word| word.contains('_')));

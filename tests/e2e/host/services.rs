@@ -6,7 +6,7 @@ use crate::support::{
 use serde_json::Value;
 use tests::{Cluster, Shape};
 
-const PAGE: &str = "../docs/services.md";
+const PAGE: &str = "../docs/internals/writing-a-service.md";
 const SAMPLE: &str = include_str!("../../../services/sample/src/lib.rs");
 
 /// The sample has fewer than 150 lines and behaves as its page says: `flotilla dev` prints its listener's address, and a

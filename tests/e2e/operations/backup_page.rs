@@ -1,9 +1,9 @@
-//! `docs/backup.md` on a cluster with TLS and tokens.
+//! `docs/operate/backup.md` on a cluster with TLS and tokens.
 
 use crate::support::{RunExt, Shell, code_blocks, one_node, until_some};
 use tests::Cluster;
 
-const PAGE: &str = "../docs/backup.md";
+const PAGE: &str = "../docs/operate/backup.md";
 
 /// The page's commands work as written, the nightly backup with a token that can change nothing, and that backup restores.
 #[tokio::test(flavor = "multi_thread")]

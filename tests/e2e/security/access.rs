@@ -167,7 +167,7 @@ async fn every_listener_needs_a_token() {
 /// The page on security is true: its commands do what it says.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_security_page_is_true() {
-    let blocks = code_blocks("../docs/reference/security.md", &["sh"]);
+    let blocks = code_blocks("../docs/operate/security.md", &["sh"]);
     let [first, then] = blocks[..] else { panic!("the page has two blocks of commands: {blocks:?}") };
     let (ports, folder) = (Ports::take(2), ScratchDir::new());
     let shell = Shell::new(folder.root(), &ports.address(1));

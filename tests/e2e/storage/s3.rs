@@ -1,4 +1,4 @@
-//! The S3 endpoint of a real node, with unsigned requests: the response to each bad input that docs/s3.md lists. Stock
+//! The S3 endpoint of a real node, with unsigned requests: the response to each bad input that docs/use/files/s3.md lists. Stock
 //! clients and ceph/s3-tests run from `tests/clients`.
 
 use crate::support::{Api, ClusterExt, Connection, Payload, ShapeExt, one_node, start_with_service, until};

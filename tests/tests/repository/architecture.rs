@@ -200,7 +200,9 @@ fn may_depend(package: &str, other: &str, folders: &BTreeMap<String, String>) ->
         "services" if folders[other] == "services" => false,
         // Examples, like services, see only what a program outside the cluster can.
         "services" | "examples" => folders[other] != "tests" && !HIDDEN_FROM_SERVICES.contains(&other),
-        _ => panic!("{package} is a new core crate: add it to CORE and to docs/architecture/README.md"),
+        _ => panic!(
+            "{package} is a new core crate: add it to CORE and to docs/internals/architecture/README.md"
+        ),
     }
 }
 
@@ -352,7 +354,7 @@ fn optimised_builds_have_no_test_hooks() {
 /// The diagram in the architecture guide shows every top-level folder that holds a crate.
 #[test]
 fn the_guide_shows_every_layer() {
-    let guide = read("docs/architecture/README.md");
+    let guide = read("docs/internals/architecture/README.md");
     let (_, crates) = guide.split_once("## Crates").expect("the guide has a section on crates");
     for folder in folders().values() {
         assert!(crates.contains(folder), "the guide's diagram lacks {folder}");
@@ -417,7 +419,7 @@ fn pages_link_to_what_is_there() {
 /// Each function on the guide's walk through a put is in the file that its link names.
 #[test]
 fn the_walk_through_a_put_names_real_functions() {
-    let folder = root().join("docs/architecture");
+    let folder = root().join("docs/internals/architecture");
     let guide = read(folder.join("README.md"));
     let walk =
         guide.split("\n## ").find(|section| section.starts_with("One put")).expect("the guide has the walk");
@@ -435,7 +437,7 @@ fn the_walk_through_a_put_names_real_functions() {
 /// The tests named on the hazards page exist, so each hazard is still covered.
 #[test]
 fn tests_named_for_hazards_exist() {
-    let page = read("docs/architecture/hazards.md");
+    let page = read("docs/internals/architecture/hazards.md");
     let sources: String = files(root(), ".rs").iter().map(read).collect();
     let functions =
         sources.split("fn ").skip(1).filter_map(|rest| Some(rest.split_once('(')?.0)).collect_set();

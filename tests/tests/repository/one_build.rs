@@ -9,7 +9,7 @@ use std::process::Command;
 
 /// The files whose cargo commands must share the build.
 const COMMAND_SOURCES: [&str; 6] =
-    ["README.md", "CONTRIBUTING.md", "docs/reference/testing.md", "tests/README.md", "tests/run", ".ci/run"];
+    ["README.md", "CONTRIBUTING.md", "docs/internals/testing.md", "tests/README.md", "tests/run", ".ci/run"];
 
 /// Each library that a command compiles, with its features. One that build scripts use too may come twice.
 ///

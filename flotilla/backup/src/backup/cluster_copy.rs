@@ -221,7 +221,7 @@ impl ClusterCopier<'_> {
         way.keep_copies_alive(groups).await?;
         let leaders = self.possible_leaders(lost).await?;
         if leaders.is_empty() && !lost.groups.is_empty() {
-            let why = "no group has a quorum; `flotilla recover` reads the disks of stopped nodes: see docs/disasters.md";
+            let why = "no group has a quorum; `flotilla recover` reads the disks of stopped nodes: see docs/repair/lost-quorum.md";
             return Err(Error::Failed(why.to_owned()).into());
         }
         groups.retain(|copy| leaders.iter().any(|(group, _)| *group == copy.group));

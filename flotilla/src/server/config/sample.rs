@@ -1,5 +1,5 @@
 //! Writes the sample configuration from the declarations of the settings. The tests here also derive the tables of
-//! docs/reference/configuration.md.
+//! docs/operate/configure.md.
 
 use super::Config;
 use super::schema::{ConfigField, list_settings_with_values};
@@ -53,7 +53,7 @@ mod tests {
     use crate::server::config::{ConfigOverrides, load_config};
     use std::fs;
 
-    const PAGE: &str = "../docs/reference/configuration.md";
+    const PAGE: &str = "../docs/operate/configure.md";
 
     /// The page's generated part follows this line.
     const MARKER: &str = "<!-- generated: UPDATE_DOCS=1 cargo test -p flotilla reference_page -->\n";

@@ -4,7 +4,7 @@ use crate::finding::DoctorFinding;
 use cluster_health::{ClusterHealth, GroupHealth};
 
 const ADVICE: &str = "start its nodes; if most of their disks are lost for good, take a backup and run `flotilla controller rebuild`: \
-                      see \"The controller is lost\" in docs/disasters.md";
+                      see \"The controller is lost\" in docs/repair/lost-quorum.md";
 
 pub(crate) fn check_lost_controller(health: &ClusterHealth) -> Option<DoctorFinding> {
     let mut serving = health.groups.iter().filter(|group| group.is_serving()).peekable();

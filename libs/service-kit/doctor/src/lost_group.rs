@@ -32,7 +32,7 @@ pub(crate) fn check_lost_groups(
     let lost = lost.into_iter().map(|id| {
         let advice = format!(
             "if most of its disks are lost for good, `flotilla group give-up {all}` shows what replacing it would cost: see \"A \
-             group is lost\" in docs/disasters.md; --allow-partial lists and backs up the other groups"
+             group is lost\" in docs/repair/lost-quorum.md; --allow-partial lists and backs up the other groups"
         );
         DoctorFinding::bad("lost group", format!("g{id} has no quorum, and the controller has"), advice)
     });

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 const CHECK: &str = "disks";
 
 const RECOVERY: &str = "stop all nodes and keep every directory; `flotilla recover DIRECTORY... --to FOLDER` turns the remaining \
-                        ones into a backup for a new cluster (docs/disasters.md)";
+                        ones into a backup for a new cluster (docs/repair/lost-quorum.md)";
 
 /// A finding if no group of data serves, for lack of replicas. While one does, the cluster can be repaired in place.
 pub(crate) fn check_lost_majority(health: &ClusterHealth, statuses: &[NodeStatus]) -> Option<DoctorFinding> {

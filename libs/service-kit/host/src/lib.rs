@@ -35,7 +35,7 @@
 //! [`Listener::serve_while_cut_off`] or [`Routes::serve_while_cut_off`]. A WebSocket must itself end at [`Host::cut_off`].
 //!
 //! # Example
-//! `services/sample` is a whole service, and docs/services.md explains it.
+//! `services/sample` is a whole service, and docs/internals/writing-a-service.md explains it.
 //!
 //! # What is missing
 //! - A singleton task that is cut off may have sent a write that takes effect after another node took over. If that matters,

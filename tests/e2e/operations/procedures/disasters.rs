@@ -1,4 +1,4 @@
-//! The runbooks of `docs/disasters.md`. Each test destroys disks under load, runs the page's commands, and compares all data.
+//! The runbooks of `docs/repair/lost-quorum.md`. Each test destroys disks under load, runs the page's commands, and compares all data.
 
 mod all_disks;
 mod last_disk;

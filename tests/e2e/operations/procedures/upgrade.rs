@@ -1,4 +1,4 @@
-//! `docs/upgrading.md`: with the previous release's program, or from the data directories that it wrote.
+//! `docs/operate/upgrade.md`: with the previous release's program, or from the data directories that it wrote.
 
 use super::installation::{Credentials, Installation, LEVEL_4_SETTINGS};
 use super::ledger::Ledger;

@@ -281,7 +281,7 @@ fn a_cancelled_evaluation_stops() {
 /// The reference page lists exactly the supported functions.
 #[test]
 fn the_manual_lists_every_function() {
-    let page = std::fs::read_to_string("../../../docs/reference/promql.md").unwrap();
+    let page = std::fs::read_to_string("../../../docs/use/metrics/promql.md").unwrap();
     let section = page.split("\n## ").find(|section| section.starts_with("Functions")).unwrap();
     let words = section.split('`').skip(1).step_by(2).flat_map(str::split_whitespace);
     let mut listed: Vec<String> = words.flat_map(expand_braces).collect();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tests::Run;
 use tokio::time::Instant;
 
-const PAGE: &str = "../docs/disasters.md";
+const PAGE: &str = "../docs/repair/lost-quorum.md";
 
 /// A section of the page. It prints the time from its opening to the end of its last command.
 pub struct Runbook {
