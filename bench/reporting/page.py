@@ -84,7 +84,8 @@ def wrap(text: str) -> str:
 def describe_sources(sources: Mapping[str, str | None]) -> str:
     names: dict[str, list[str]] = {}
     for name, source in sources.items():
-        names.setdefault(source or NO_SOURCE, []).append(name)
+        # The checksum identifies the binary. Its commit stays in the markers, for whoever builds it again.
+        names.setdefault(re.sub(r" \([0-9a-f]{8,}\)", "", source or NO_SOURCE), []).append(name)
     if len(measured := names.keys() - {NO_SOURCE}) == 1:
         return f"All sections are from one binary: {measured.pop()}."
     rows = [[source, ", ".join(sections)] for source, sections in names.items()]
