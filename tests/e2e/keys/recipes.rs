@@ -241,7 +241,7 @@ fn has_process(command: &str) -> bool {
 
 /// Runs the two requests of the manual that take the lock `backup`. Returns the lease and the fencing token.
 async fn lock_by_curl(node: &str) -> Option<(u64, u64)> {
-    let blocks = code_blocks("../docs/use/keys/coordination.md", &["sh"]);
+    let blocks = code_blocks("../docs/use/keys/locks.md", &["sh"]);
     let block = blocks.iter().find(|block| block.contains("If-None-Match")).expect("the example");
     let commands = block.replace("127.0.0.1:7101", node);
     let folder = ScratchDir::new();
