@@ -1,5 +1,5 @@
 # Three nodes with a worker and all services except TFTP, their data in named volumes. The nodes answer at http://127.0.0.1:7101
-# to 7103, and the services at the ports that `flotilla dev` uses (docs/operate/deploy.md lists them):
+# to 7103, and the services at the ports that `flotilla dev` uses (docs/reference/ports.md lists them):
 #
 #   docker compose -f deploy/compose.yaml up -d --wait
 #   docker compose -f deploy/compose.yaml down             stops them; `down -v` deletes their data, too
