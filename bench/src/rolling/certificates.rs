@@ -1,5 +1,5 @@
 //! Generates node certificates with `flotilla cert` and rotates the authority on running nodes, as described in
-//! docs/operate/security.md.
+//! docs/operate/certificates.md.
 
 use crate::cluster::{LocalCluster, NODES};
 use crate::command;
