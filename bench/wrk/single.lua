@@ -1,4 +1,4 @@
--- Single requests by wrk, to flotilla and to etcd's JSON gateway alike: see bench/README.md.
+-- Single requests by wrk, to flotilla and to etcd's JSON gateway alike: see docs/internals/benchmarks.md.
 --
 --   SYSTEM=flotilla|etcd  OPERATION=put|get  KEYS=10000  VALUE_BYTES=256
 --

@@ -15,7 +15,7 @@ use tokio::signal::unix::{SignalKind, signal};
 const INTERRUPTED: u8 = 130;
 
 /// Runs flotilla's processes under faults while clients work, and judges what the clients saw. What is
-/// printed and kept is described in tests/README.md.
+/// printed and kept is described in docs/internals/testing/faults.md.
 #[derive(Parser)]
 struct Args {
     /// How long faults are inflicted, in minutes.

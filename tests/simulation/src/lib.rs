@@ -50,7 +50,7 @@
 //! # Whether it would notice
 //!
 //! [`mutants`] leaves out one guarantee of the product after the other, and a run must fail: see
-//! tests/README.md.
+//! docs/internals/testing/simulator.md.
 
 pub mod aftermath;
 pub mod agreed;

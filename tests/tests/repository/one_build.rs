@@ -7,9 +7,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-/// The files whose cargo commands must share the build.
+/// The files whose cargo commands must share the build, besides the pages in [`HARNESS_PAGES`].
 const COMMAND_SOURCES: [&str; 6] =
     ["README.md", "CONTRIBUTING.md", "docs/internals/testing.md", "tests/README.md", "tests/run", ".ci/run"];
+
+const HARNESS_PAGES: &str = "docs/internals/testing";
 
 /// Each library that a command compiles, with its features. One that build scripts use too may come twice.
 ///
@@ -53,7 +55,8 @@ fn commands_in(text: &str) -> impl Iterator<Item = &str> {
 #[test]
 fn documented_commands_resolve_the_same_features() {
     assert!(commands_in(&read("README.md")).next().and_then(selection_of).is_some(), "the first command");
-    let text = COMMAND_SOURCES.map(read).concat();
+    let harness_pages: String = files(&root().join(HARNESS_PAGES), ".md").iter().map(read).collect();
+    let text = COMMAND_SOURCES.map(read).concat() + &harness_pages;
     let mut commands = Vec::from_iter(commands_in(&text).map(str::to_owned));
     commands
         .extend(["build -p flotilla", "build -p unified-features", "test -p examples"].map(str::to_owned));

@@ -1,4 +1,4 @@
-//! The simulator detects disabled guarantees: a subset of the mutations that tests/README.md describes.
+//! The simulator detects disabled guarantees: a subset of the mutations in docs/internals/testing/simulator.md.
 //! `tests/tests/repository/architecture.rs` checks that only this program disables one.
 
 #![expect(clippy::print_stdout, reason = "which seed it was, and what noticed")]
@@ -138,7 +138,7 @@ fn old_answers_are_noticed() {
 /// The reference names every mutation, as caught.
 #[test]
 fn every_mutation_is_caught_in_the_reference() {
-    let page = test_support::read_page("../README.md");
+    let page = test_support::read_page("../../docs/internals/testing/simulator.md");
     for mutation in Mutation::ALL {
         let row = page.lines().find(|line| line.starts_with(&format!("| `{mutation}` | ")));
         let row = row.unwrap_or_else(|| panic!("{mutation} is missing: run the simulator with --page"));

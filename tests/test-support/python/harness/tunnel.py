@@ -1,4 +1,4 @@
-"""Adds TLS for clients that have none. tests/README.md lists each use with its reason."""
+"""Adds TLS for clients that have none. docs/internals/testing/stock-clients.md lists each use with its reason."""
 
 from __future__ import annotations
 
