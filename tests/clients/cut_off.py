@@ -6,7 +6,7 @@ Prints each client's longest pause. `--limit 5` checks the promise of the manual
 with kafka-clients and slf4j-api; without it, Java's clients are skipped.
 
 Three nodes on 127.0.0.11 to 127.0.0.13. Kafka's clients know all of them. Redis, S3 and line clients know one name with three
-addresses. The others go through HAProxy, configured as in docs/operate/operations.md.
+addresses. The others go through HAProxy, configured as in docs/repair/cut-off.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-//! Every procedure of `docs/operate/operations.md` and `docs/operate/backup.md`, against every kind of data.
+//! The procedures of `docs/operate` and `docs/repair`, against every kind of data.
 //!
 //! [`kinds`] writes and reads the data, the other modules hold the procedures, and neither knows the other. A procedure waits
 //! only for what the manual tells an operator to wait for. After each, all contents have their checksums, `flotilla status` and

@@ -1,4 +1,4 @@
-//! The runbooks of `docs/repair/lost-quorum.md`. Each test destroys disks under load, runs the page's commands, and compares all data.
+//! The runbooks that `docs/repair/lost-quorum.md` lists. Each test destroys disks under load, runs a page's commands, and compares all data.
 
 mod all_disks;
 mod last_disk;

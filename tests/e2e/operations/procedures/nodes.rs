@@ -1,4 +1,4 @@
-//! The procedures of `operations.md` that change nodes.
+//! The procedures of `docs/operate` that change nodes.
 
 use super::installation::Installation;
 use super::ledger::Ledger;

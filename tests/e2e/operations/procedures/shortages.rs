@@ -1,4 +1,4 @@
-//! "A full disk" and "Low memory" of `operations.md`, on all nodes at once.
+//! `docs/repair/full-disk.md` and `docs/repair/low-memory.md`, on all nodes at once.
 
 use super::installation::{Installation, send_until};
 use super::ledger::Ledger;

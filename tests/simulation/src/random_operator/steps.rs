@@ -1,4 +1,4 @@
-//! The procedures of docs/operate/operations.md and the mistakes beside them. After a mistake, the operator does what that page says.
+//! The procedures of docs/operate and the mistakes beside them. After a mistake, the operator does what the manual says.
 
 use super::hosts::{SHARDS, SeedSetting, new_disk, pick};
 use super::session::{DEAD_AFTER_MS, OperatorSession, SETTLING_TIMEOUT};

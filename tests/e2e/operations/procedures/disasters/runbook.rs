@@ -8,9 +8,22 @@ use std::time::Duration;
 use tests::Run;
 use tokio::time::Instant;
 
-const PAGE: &str = "../docs/repair/lost-quorum.md";
+/// `docs/repair/lost-quorum.md` and the pages that it leads to.
+const PAGES: [&str; 7] = [
+    "lost-quorum",
+    "lost-majority",
+    "lost-group",
+    "lost-controller",
+    "lost-all-disks",
+    "old-node",
+    "inspect",
+];
 
-/// A section of the page. It prints the time from its opening to the end of its last command.
+fn read_pages() -> [String; PAGES.len()] {
+    PAGES.map(|name| std::fs::read_to_string(format!("../docs/repair/{name}.md")).expect(name))
+}
+
+/// One page, which is found by its title. It prints the time from its opening to the end of its last command.
 pub struct Runbook {
     title: &'static str,
     text: String,
@@ -20,9 +33,8 @@ pub struct Runbook {
 
 impl Runbook {
     pub fn open(title: &'static str) -> Self {
-        let page = std::fs::read_to_string(PAGE).expect("the page");
-        let text =
-            page.split("\n## ").find_map(|section| section.strip_prefix(title)).expect(title).to_owned();
+        let heading = format!("# {title}\n");
+        let text = read_pages().into_iter().find(|page| page.starts_with(&heading)).expect(title);
         Self { title, text, opened_at: Instant::now(), duration: Cell::default() }
     }
 
@@ -66,9 +78,10 @@ impl Drop for Runbook {
 /// The other tests replace the page's data directory by their own, so this one checks that it is that of the deployments.
 #[test]
 fn the_page_names_the_deployed_data_directory() {
-    let [page, image, package] = [PAGE, "../deploy/Dockerfile", "../deploy/debian/build.sh"]
+    let [image, package] = ["../deploy/Dockerfile", "../deploy/debian/build.sh"]
         .map(|path| std::fs::read_to_string(path).expect(path));
-    let words = Vec::from_iter(page.split([' ', '\n', '`']));
+    let pages = read_pages().concat();
+    let words = Vec::from_iter(pages.split([' ', '\n', '`']));
     let commands =
         words.windows(2).filter(|pair| matches!(pair[0], "recover" | "inspect") && pair[1].starts_with('/'));
     let directories = Vec::from_iter(commands.map(|pair| pair[1]));
