@@ -28,7 +28,7 @@ pub use certificates::{certify, certify_as, configure_tls};
 pub use chunks::{MIB, assert_file, chunks_of, content, put_file};
 pub use cli::{Cli, Words, flotilla};
 pub use cluster::{ClusterExt, NodeExt, ShapeExt, one_node, start_with_service};
-pub use code_blocks::code_blocks;
+pub use code_blocks::{code_blocks, unindent_blocks};
 pub use connection::{Connection, Socket, exchange};
 pub use dev::DevCluster;
 pub use embedded_node::grpc::send_unless_reset;

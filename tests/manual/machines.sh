@@ -16,10 +16,10 @@ fail() {
 commands() {
     local text
     text=$(awk -v section="## $2" -v skipped="$skipped" '
-        /^```/ { is_code = !is_code; is_shell = is_code && $0 == "```sh"; next }
+        /^ *```/ { is_code = !is_code; is_shell = is_code && $1 == "```sh"; indent = index($0, "`"); next }
         !is_code && /^## / { current = $0; subsection = "" }
         !is_code && /^### / { subsection = $0 }
-        is_shell && current == section && subsection != skipped' "$1")
+        is_shell && current == section && subsection != skipped { print substr($0, indent) }' "$1")
     [ -n "$text" ] || fail "$1 has no commands under \"$2\""
     echo "$text"
 }

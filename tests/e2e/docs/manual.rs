@@ -4,7 +4,7 @@ mod learn;
 mod page;
 mod services;
 
-use crate::support::{DevCluster, Shell};
+use crate::support::{DevCluster, Shell, unindent_blocks};
 use futures_util::future::join_all;
 use page::{Page, Step};
 use std::fs::File;
@@ -96,7 +96,7 @@ async fn run_pages(pages: &[PathBuf]) -> usize {
 
 /// Runs a page's commands in one shell against a fresh cluster, and returns how many outputs it compared.
 async fn run_page(path: &Path, ports: Ports) -> usize {
-    let text = with_ports(&read(path), ports);
+    let text = with_ports(&unindent_blocks(&read(path)), ports);
     let page = Page::parse(&text);
     if page.steps.is_empty() {
         return 0;
