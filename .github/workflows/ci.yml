@@ -30,7 +30,7 @@ jobs:
           node-version: 20
       - uses: taiki-e/install-action@v2
         with:
-          tool: cargo-nextest,cargo-deny
+          tool: cargo-nextest,cargo-deny,mdbook
       - uses: actions/setup-go@v5
         with:
           go-version: stable
@@ -71,6 +71,13 @@ jobs:
         run: |
           FLOTILLA=target/pgo/flotilla deploy/debian/build.sh assets
           tar --create --gzip --file "assets/flotilla-$(uname -m)-linux.tar.gz" LICENSE-* --directory target/pgo flotilla
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: mdbook
+      - name: Build the manual's site
+        run: |
+          BOOK_SOURCE_URL=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME mdbook build
+          tar --create --gzip --file assets/flotilla-manual.tar.gz --directory target book
       - name: Build the image
         run: |
           image=flotilla:${GITHUB_REF_NAME#v}

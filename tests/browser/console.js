@@ -85,6 +85,7 @@ async function belowPrefix(t, node) {
   await page.getByRole("heading", { name: /shards in/ }).waitFor();
   const pages = await page.locator("nav a").evaluateAll((links) => links.map((link) => /** @type {HTMLAnchorElement} */ (link).href));
   await page.context().close();
+  const linked = new Set();
   // Each gets its own tab: after an election an error page reloads itself, which would abort a navigation to the next.
   for (const url of pages) {
     const tab = await open(url);
@@ -92,9 +93,17 @@ async function belowPrefix(t, node) {
       await tab.page.locator("#through.live").waitFor({ state: "attached" });
       const targets = await eventually(() => tab.page.evaluate(linkTargets));
       assert.deepEqual(targets.filter((target) => target.startsWith(new URL(url).origin) && !target.includes(`${PREFIX}/`)), [], url);
+      const links = await eventually(() => tab.page.evaluate(() => [...document.links].map((link) => link.href.split("#")[0])));
+      links.filter((link) => link.startsWith(front.url)).forEach((link) => linked.add(link));
     }
     faults.push(...tab.faults);
     await tab.page.context().close();
+  }
+  assert.ok(linked.size > pages.length, `only ${linked.size} links were found`);
+  for (const link of linked) {
+    const response = await fetch(link);
+    await response.body?.cancel();
+    assert.notEqual(response.status, 404, link);
   }
   assert.deepEqual([front.strays, faults], [[], []]);
 }

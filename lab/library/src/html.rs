@@ -104,12 +104,12 @@ mod tests {
 
     #[test]
     fn pages_become_markup_that_works_offline() {
-        let page = "# Why `Raft`?\n<!-- not run -->\n\n[Paxos](paxos.md), [jobs](../jobs.md)\n\n```sh\nflotilla lab raft\n```\n";
+        let page = "# Why `Raft`?\n<!-- not run -->\n\n[Paxos](paxos.md), [jobs](../use/jobs/README.md)\n\n```sh\nflotilla lab raft\n```\n";
         let html = render_html(page);
         for part in [
             "<h2 id=\"why-raft\">",
             "href=\"/lab/learn/paxos\"",
-            "<code>docs/jobs.md</code>",
+            "<code>docs/use/jobs/README.md</code>",
             "/lab/raft?seed=1",
         ] {
             assert!(html.contains(part), "{part}: {html}");

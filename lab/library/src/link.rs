@@ -72,7 +72,7 @@ mod tests {
             LinkTarget::of("../../examples/lock/"),
             LinkTarget::RepositoryFile("examples/lock".into())
         );
-        assert_eq!(LinkTarget::of("../jobs.md#x"), LinkTarget::RepositoryFile("docs/jobs.md".into()));
+        assert_eq!(LinkTarget::of("../README.md#x"), LinkTarget::RepositoryFile("docs/README.md".into()));
     }
 
     #[test]

@@ -382,40 +382,6 @@ fn no_module_is_included_by_path() {
     }
 }
 
-/// The link anchor of a heading.
-fn anchor(heading: &str) -> String {
-    let kept = heading.to_lowercase().replace(' ', "-");
-    kept.chars().filter(|letter| letter.is_alphanumeric() || matches!(letter, '-' | '_')).collect()
-}
-
-/// Every link in the manual points to an existing file and heading.
-#[test]
-fn pages_link_to_what_is_there() {
-    let root = root();
-    let mut pages = files(&root.join("docs"), ".md");
-    pages.extend(files(root, "/README.md").into_iter().filter(|page| !page.starts_with(root.join("docs"))));
-    pages.push(root.join("CONTRIBUTING.md"));
-    let mut links = 0;
-    for page in &pages {
-        let manual = read(page);
-        for link in manual.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
-            if link.contains("://") {
-                continue;
-            }
-            links += 1;
-            let (file, heading) = link.split_once('#').unwrap_or((link, ""));
-            let folder = page.parent().expect("pages stand in folders");
-            let target = if file.is_empty() { page.clone() } else { folder.join(file) };
-            assert!(target.exists(), "{} links to {link}, which is not there", page.display());
-            let is_there =
-                |line: &str| line.starts_with('#') && anchor(line.trim_start_matches(['#', ' '])) == heading;
-            let found = heading.is_empty() || read(&target).lines().any(is_there);
-            assert!(found, "{} links to {link}, which has no such heading", page.display());
-        }
-    }
-    assert!(links > 50, "only {links} links were found");
-}
-
 /// Each function on the guide's walk through a put is in the file that its link names.
 #[test]
 fn the_walk_through_a_put_names_real_functions() {

@@ -22,7 +22,7 @@ fn sections() -> Vec<(String, Vec<(String, String)>)> {
 
 /// Whether `source` holds a test of that name: a function with a test's attribute above it, or one of a block of
 /// properties.
-fn holds_test(source: &str, function: &str) -> bool {
+pub fn holds_test(source: &str, function: &str) -> bool {
     let lines: Vec<&str> = source.lines().map(str::trim).collect();
     let is_it = |line: &&str| {
         let name = line.trim_start_matches("async ").strip_prefix("fn ");
