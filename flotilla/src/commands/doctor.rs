@@ -6,7 +6,7 @@ mod service_user;
 
 use crate::commands::status::survey::ClusterStatusCollector;
 use crate::server::config::ConfigWithSources;
-use cluster_doctor::{DoctorFinding, FindingSeverity, check_without_status, examine_cluster};
+use cluster_doctor::{DoctorFinding, FindingSeverity, RepairPage, check_without_status, examine_cluster};
 use cluster_health::NodeHttpFetcher;
 use common::btree::CollectBTree;
 use formation::OwnAddressValidity;
@@ -104,7 +104,12 @@ pub(crate) async fn check_machine(
     let mut findings: Vec<DoctorFinding> = warnings
         .into_iter()
         .map(|warning| {
-            DoctorFinding::warning("settings", warning, "correct or remove the setting that is named")
+            DoctorFinding::new_warning(
+                "settings",
+                warning,
+                "correct or remove the setting that is named",
+                RepairPage::IGNORED_SETTING,
+            )
         })
         .collect();
     let sources: Vec<String> = sources.iter().map(|file| file.display().to_string()).collect();
@@ -133,17 +138,18 @@ fn print_findings(findings: &[DoctorFinding], output: OutputFormat) -> Result<Ex
     Ok(if is_bad { ExitCode::from(1) } else { ExitCode::SUCCESS })
 }
 
-/// One line per finding, followed by its advice.
+/// One line per finding, followed by its advice and its repair page.
 fn to_text(findings: &[DoctorFinding]) -> String {
     let mut rows = Vec::new();
-    for DoctorFinding { level, check, saw, advice, .. } in findings {
+    for DoctorFinding { level, check, saw, advice, repair_page, .. } in findings {
         let level = match level {
             FindingSeverity::Ok => "ok",
             FindingSeverity::Warning => "warning",
             FindingSeverity::Bad => "BAD",
         };
         rows.push(vec![level.to_owned(), (*check).to_owned(), saw.clone()]);
-        rows.extend(advice.iter().map(|advice| vec![String::new(), String::new(), format!("-> {advice}")]));
+        let remedies = advice.iter().cloned().chain(repair_page.map(|page| format!("see {page}")));
+        rows.extend(remedies.map(|remedy| vec![String::new(), String::new(), format!("-> {remedy}")]));
     }
     format_columns(&rows)
 }

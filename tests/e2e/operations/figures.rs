@@ -131,6 +131,13 @@ async fn the_doctor_looks_at_a_machine() {
         taken.code() == Some(1) && stdout.contains(&ports.address(0)) && stdout.contains("-> stop"),
         "{stdout}"
     );
+    let page = "docs/repair/machine.md#a-port-is-in-use";
+    assert!(stdout.contains(&format!("-> see {page}\n")), "{stdout}");
+    let json = String::from_utf8(examine(&["--output", "json"]).await.stdout).expect("JSON is UTF-8");
+    for line in json.lines() {
+        assert_eq!(line.contains(r#""level":"ok""#), !line.contains(r#""repair_page":"docs/"#), "{line}");
+    }
+    assert!(json.contains(page), "{json}");
     drop(listener);
     let wrong = examine(&["--set", "groups=0"]).await;
     assert!(wrong.code() == Some(2) && wrong.stderr.contains("groups"), "{}", wrong.stderr);

@@ -79,7 +79,7 @@ impl LostGroups {
         let groups = Vec::from_iter(self.groups.iter().map(GroupId::to_string)).join(", ");
         Error::Failed(format!(
             "no backup was made, because there is no quorum in {groups}: start the nodes that are down, or add --allow-partial to \
-             back up the other groups; see docs/repair/lost-quorum.md"
+             back up the other groups; see docs/repair/lost-group.md"
         ))
     }
 }

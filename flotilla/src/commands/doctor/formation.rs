@@ -5,7 +5,7 @@ use crate::ownership::NEW_ID_ADVICE;
 use crate::server::config::Config;
 use crate::server::peer_check::{PeerCheckContext, PeerProber, UnreadyCause};
 use crate::server::tls_network::TlsNetwork;
-use cluster_doctor::{DoctorFinding, FindingSeverity};
+use cluster_doctor::{DoctorFinding, FindingSeverity, RepairPage};
 use proto::{NodeId, split_address};
 use raftstore::{SledDisk, TcpNetwork};
 use std::io::ErrorKind;
@@ -45,7 +45,12 @@ pub(super) fn unready_node_findings(unready: &[(String, String)]) -> Vec<DoctorF
             }
             UnreadyCause::NotFormed => START_ALL,
         };
-        Some(DoctorFinding::bad(CHECK, format!("{address}: {why}"), advice))
+        Some(DoctorFinding::new_bad(
+            CHECK,
+            format!("{address}: {why}"),
+            advice,
+            RepairPage::CLUSTER_NOT_FORMING,
+        ))
     };
     unready.iter().filter_map(finding).collect()
 }
@@ -79,7 +84,7 @@ pub(super) async fn probe_peers(config: &Config) -> PeerProbeFindings {
         Some(own) => own.members.is_none(),
         None => !is_listening && SledDisk::was_used(&config.data),
     };
-    let level = if may_have_formed { DoctorFinding::warning } else { DoctorFinding::bad };
+    let level = if may_have_formed { DoctorFinding::new_warning } else { DoctorFinding::new_bad };
     // An answer at a foreign address shows that it is forwarded, unless this is another member's machine: then the id is used twice.
     let foreign = check_address_is_local(config, is_certified)
         .filter(|foreign| own.is_none() || foreign.level == FindingSeverity::Bad);
@@ -92,16 +97,18 @@ pub(super) async fn probe_peers(config: &Config) -> PeerProbeFindings {
             CHECK,
             format!("{}: {mistake}", UnreadyCause::LikelyMistake),
             "correct the configuration as described",
+            RepairPage::CLUSTER_NOT_FORMING,
         ));
     }
     let is_wrong = is_suspect && findings.iter().any(|finding| finding.level == FindingSeverity::Bad);
     let own_address = if is_wrong { OwnAddressValidity::Wrong } else { OwnAddressValidity::Plausible };
     let absent = diagnosis.absent.join(", ");
     if is_listening && !may_have_formed && !absent.is_empty() {
-        findings.push(DoctorFinding::bad(
+        findings.push(DoctorFinding::new_bad(
             CHECK,
             format!("{}; waiting for {absent}", UnreadyCause::NotFormed),
             START_ALL,
+            RepairPage::CLUSTER_NOT_FORMING,
         ));
     } else if findings.is_empty() {
         let saw = if absent.is_empty() {
@@ -131,17 +138,19 @@ fn check_address_is_local(config: &Config, is_certified: bool) -> Option<DoctorF
                 "members has {other} on this machine: set node = {}, or two nodes have the same id ({NEW_ID_ADVICE})",
                 other.0
             );
-            DoctorFinding::bad(CHECK, saw, advice)
+            DoctorFinding::new_bad(CHECK, saw, advice, RepairPage::CLUSTER_NOT_FORMING)
         }
-        None if !is_certified => DoctorFinding::bad(
+        None if !is_certified => DoctorFinding::new_bad(
             CHECK,
             saw,
             "correct members; the node's certificate does not name that host either",
+            RepairPage::CLUSTER_NOT_FORMING,
         ),
-        None => DoctorFinding::warning(
+        None => DoctorFinding::new_warning(
             CHECK,
             saw,
             "correct members, unless that address is forwarded to this machine",
+            RepairPage::CLUSTER_NOT_FORMING,
         ),
     })
 }

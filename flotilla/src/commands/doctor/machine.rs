@@ -5,7 +5,7 @@ use crate::ownership;
 use crate::server::config::Config;
 use crate::server::node_access::read_first_token;
 use crate::server::trace_export;
-use cluster_doctor::{DoctorFinding, FindingSeverity, certificate_expiry_finding};
+use cluster_doctor::{DoctorFinding, FindingSeverity, RepairPage, certificate_expiry_finding};
 use common::btree::CollectBTree;
 use kvserver::memory_bound;
 use kvserver::service::NodeStatus;
@@ -70,10 +70,11 @@ fn check_token_file(config: &Config) -> Option<DoctorFinding> {
         Ok(_) => {
             DoctorFinding::ok("access", format!("{} holds a token", config.access.first_token_file.display()))
         }
-        Err(error) => DoctorFinding::bad(
+        Err(error) => DoctorFinding::new_bad(
             "access",
             error.to_string(),
             "access.first_token_file must name a readable copy of the file from flotilla token first",
+            RepairPage::TOKEN_FILE,
         ),
     })
 }
@@ -84,10 +85,11 @@ async fn check_trace_collector(config: &Config) -> Option<DoctorFinding> {
     let host = url.host_str().unwrap_or_default().to_owned();
     Some(match trace_export::probe_collector(url).await {
         Ok(()) => DoctorFinding::ok("traces", format!("{host} takes them")),
-        Err(why) => DoctorFinding::warning(
+        Err(why) => DoctorFinding::new_warning(
             "traces",
             format!("{host} does not take them: {why}"),
             "see whether a collector listens at traces.endpoint for OTLP over HTTP: usually port 4318; 4317 is for gRPC",
+            RepairPage::TRACE_COLLECTOR,
         ),
     })
 }
@@ -110,14 +112,24 @@ fn check_ports(config: &Config, running: Option<&NodeStatus>) -> DoctorFinding {
     }
     let advice = "stop what listens there (ss -ltnp names it), or set another address in peer_listen, http_listen or \
                   services.….listen";
-    DoctorFinding::bad("ports", format!("cannot listen on {}", taken.join("; ")), advice)
+    DoctorFinding::new_bad(
+        "ports",
+        format!("cannot listen on {}", taken.join("; ")),
+        advice,
+        RepairPage::PORT_IN_USE,
+    )
 }
 
 /// Checks that the data directory is writable, has free space and syncs quickly.
 fn check_disk(config: &Config, data: &Path) -> Vec<DoctorFinding> {
     let path = data.display();
     if let Err(why) = ownership::check_data_writable(NodeId(config.node), data) {
-        return vec![DoctorFinding::bad("disk", why.to_string(), "or set data to another directory")];
+        return vec![DoctorFinding::new_bad(
+            "disk",
+            why.to_string(),
+            "or set data to another directory",
+            RepairPage::DATA_DIRECTORY,
+        )];
     }
     let mut findings = Vec::new();
     match SledDisk::room_in(data) {
@@ -125,37 +137,48 @@ fn check_disk(config: &Config, data: &Path) -> Vec<DoctorFinding> {
             let saw = format!("{path} has room for {}", format_bytes(bytes));
             let needed = ROOM_BYTES_MIN + config.storage.reserve_bytes;
             findings.push(match bytes {
-                _ if bytes < needed => DoctorFinding::bad(
+                _ if bytes < needed => DoctorFinding::new_bad(
                     "disk",
                     saw,
                     format!("make room: a node needs {} to begin with", format_bytes(needed)),
+                    RepairPage::DATA_DIRECTORY,
                 ),
-                _ if bytes < config.storage.low_room_bytes => DoctorFinding::warning(
+                _ if bytes < config.storage.low_room_bytes => DoctorFinding::new_warning(
                     "disk",
                     saw,
                     "free disk space: the node will warn of low space from the start",
+                    RepairPage::DATA_DIRECTORY,
                 ),
                 _ => DoctorFinding::ok("disk", saw),
             });
         }
-        Err(error) => {
-            findings.push(DoctorFinding::warning("disk", error.to_string(), "see whether data names a disk"))
-        }
+        Err(error) => findings.push(DoctorFinding::new_warning(
+            "disk",
+            error.to_string(),
+            "see whether data names a disk",
+            RepairPage::DATA_DIRECTORY,
+        )),
     }
     if let Ok(Some(inodes)) = SledDisk::inodes_in(data)
         && inodes.room() < INODES_MIN
     {
         let saw = format!("{path} has {} inodes left of {}", inodes.room(), inodes.total);
-        findings.push(DoctorFinding::warning("disk", saw, "delete small files: each takes an inode"));
+        findings.push(DoctorFinding::new_warning(
+            "disk",
+            saw,
+            "delete small files: each takes an inode",
+            RepairPage::DATA_DIRECTORY,
+        ));
     }
     let folder =
         data.ancestors().find(|folder| folder.is_dir()).map_or_else(|| PathBuf::from("."), Path::to_owned);
     findings.push(match measure_syncs(&folder) {
         Ok(times) => check_sync_times(&folder, times),
-        Err(error) => DoctorFinding::bad(
+        Err(error) => DoctorFinding::new_bad(
             "disk",
             format!("{} cannot be written and synced: {error}", folder.display()),
             "see whether the disk is mounted for writing, and what the system's log says of it",
+            RepairPage::DATA_DIRECTORY,
         ),
     });
     findings
@@ -185,7 +208,7 @@ fn check_sync_times(folder: &Path, times: Vec<Duration>) -> DoctorFinding {
     if usual > SYNC_TIME_MAX {
         let advice =
             "every write waits for one on a majority of nodes: a local SSD takes a millisecond or less";
-        return DoctorFinding::warning("disk", saw, advice);
+        return DoctorFinding::new_warning("disk", saw, advice, RepairPage::SLOW_DISK);
     }
     DoctorFinding::ok("disk", saw)
 }
@@ -197,7 +220,7 @@ fn check_open_file_limit(files: usize) -> DoctorFinding {
             let advice = format!(
                 "the node serves fewer connections: raise the hard limit to {FILES_WANTED} (LimitNOFILE=, ulimit -Hn)"
             );
-            DoctorFinding::warning("files", saw, advice)
+            DoctorFinding::new_warning("files", saw, advice, RepairPage::OPEN_FILES)
         }
         false => DoctorFinding::ok("files", saw),
     }
@@ -208,10 +231,11 @@ fn check_memory(config: &Config) -> Option<DoctorFinding> {
     let (bytes, whose) = memory_bound(config.memory_bytes_max)?;
     let saw = format!("the node may take {} ({whose})", format_bytes(bytes));
     Some(match bytes < MEMORY_BYTES_MIN {
-        true => DoctorFinding::warning(
+        true => DoctorFinding::new_warning(
             "memory",
             saw,
             "a node holds its keys in memory and refuses more when they take about half of it: give it 1 GiB or more",
+            RepairPage::SMALL_MEMORY,
         ),
         false => DoctorFinding::ok("memory", saw),
     })
@@ -221,10 +245,11 @@ fn check_memory(config: &Config) -> Option<DoctorFinding> {
 /// TLS.
 fn check_tls_files(config: &Config, own_address: OwnAddressValidity) -> Option<DoctorFinding> {
     match Tls::new(config.tls.mode, config.tls.to_tls_settings()) {
-        Ok(tls) if !tls.is_peer() => Some(DoctorFinding::warning(
+        Ok(tls) if !tls.is_peer() => Some(DoctorFinding::new_warning(
             "certificates",
             "the node's certificate has no name that tls.peer_allowed_hostnames allows",
             "nodes with the same setting refuse this one: add its name there, or make a certificate with one that is there",
+            RepairPage::CERTIFICATE_REFUSED,
         )),
         Ok(tls) => {
             let now = SystemClock.now_ms() as f64 / 1e3;
@@ -238,7 +263,12 @@ fn check_tls_files(config: &Config, own_address: OwnAddressValidity) -> Option<D
         }
         Err(error) => {
             let advice = "flotilla cert makes an authority, and certificates with their keys";
-            Some(DoctorFinding::bad("certificates", error.to_string(), advice))
+            Some(DoctorFinding::new_bad(
+                "certificates",
+                error.to_string(),
+                advice,
+                RepairPage::CERTIFICATE_REFUSED,
+            ))
         }
     }
 }
@@ -251,7 +281,12 @@ fn check_certificate_accepted(
 ) -> Option<DoctorFinding> {
     if let Some(flaw) = tls.flaw() {
         let advice = "other nodes refuse this one with it, and so does any client that trusts tls.authority";
-        return Some(DoctorFinding::bad("certificates", flaw.to_string(), advice));
+        return Some(DoctorFinding::new_bad(
+            "certificates",
+            flaw.to_string(),
+            advice,
+            RepairPage::CERTIFICATE_REFUSED,
+        ));
     }
     let RaftMemberAddresses { peer, http } = config.own_advertised_address();
     let hosts: BTreeSet<&str> =
@@ -266,7 +301,7 @@ fn check_certificate_accepted(
         "correct the address if it is mistyped, or make a certificate for it: flotilla cert FOLDER n{}={unnamed}",
         config.node
     );
-    Some(DoctorFinding::bad("certificates", saw, advice))
+    Some(DoctorFinding::new_bad("certificates", saw, advice, RepairPage::CERTIFICATE_REFUSED))
 }
 
 /// Asks systemd whether the clock is synchronised.
@@ -275,10 +310,11 @@ async fn check_clock_sync() -> DoctorFinding {
         Command::new("timedatectl").args(["show", "--property=NTPSynchronized", "--value"]).output().await;
     match output.as_ref().map(|output| output.stdout.trim_ascii()) {
         Ok(b"yes") => DoctorFinding::ok("clocks", "the clock is synchronised by NTP"),
-        Ok(b"no") => DoctorFinding::warning(
+        Ok(b"no") => DoctorFinding::new_warning(
             "clocks",
             "nothing sets this machine's clock",
             "install chrony, or enable systemd-timesyncd: schedules and logs go by the clock",
+            RepairPage::CLOCKS,
         ),
         Ok(_) | Err(_) => DoctorFinding::ok("clocks", "cannot determine whether the clock is synchronised"),
     }

@@ -2,7 +2,7 @@
 
 use crate::ownership;
 use crate::server::config::{Config, SystemdUnitSettings};
-use cluster_doctor::DoctorFinding;
+use cluster_doctor::{DoctorFinding, RepairPage};
 use proto::NodeId;
 use service_cli::Failure;
 use std::os::unix::fs::MetadataExt;
@@ -32,7 +32,12 @@ pub(super) async fn check_file_access(
     let name = unit.user;
     let Some(user) = SystemdServiceAccount::look_up_account(name).await else {
         let saw = format!("not checked: `id {name}` does not find the user of the systemd unit");
-        return Ok(vec![DoctorFinding::warning(CHECK, saw, format!("useradd --system --user-group {name}"))]);
+        return Ok(vec![DoctorFinding::new_warning(
+            CHECK,
+            saw,
+            format!("useradd --system --user-group {name}"),
+            RepairPage::FILE_OWNERS,
+        )]);
     };
     let mut files = vec![unit.config, &config.access.first_token_file];
     if config.tls.mode != tls::TlsMode::Off {
@@ -92,7 +97,12 @@ impl<'a> SystemdServiceAccount<'a> {
     fn check_parents_searchable(&self, path: &Path) -> Option<DoctorFinding> {
         let closed = path.ancestors().skip(1).find(|folder| self.lacks_file_rights(folder, ENTER))?.display();
         let saw = format!("user {} may not enter {closed}, which holds {}", self.name, path.display());
-        Some(DoctorFinding::bad(CHECK, saw, format!("move it elsewhere, or: chmod a+x {closed}")))
+        Some(DoctorFinding::new_bad(
+            CHECK,
+            saw,
+            format!("move it elsewhere, or: chmod a+x {closed}"),
+            RepairPage::FILE_OWNERS,
+        ))
     }
 
     fn check_readable(&self, file: &Path) -> Option<DoctorFinding> {
@@ -102,10 +112,11 @@ impl<'a> SystemdServiceAccount<'a> {
         let (name, path) = (self.name, file.display());
         let advice =
             if self.owns_path(file) { format!("chmod u+r {path}") } else { format!("chown {name} {path}") };
-        Some(DoctorFinding::bad(
+        Some(DoctorFinding::new_bad(
             CHECK,
             format!("user {name}, who runs the node, may not read {path}"),
             advice,
+            RepairPage::FILE_OWNERS,
         ))
     }
 
@@ -118,7 +129,12 @@ impl<'a> SystemdServiceAccount<'a> {
         let existing = data.ancestors().find(|folder| folder.exists())?;
         if existing != data && self.lacks_file_rights(existing, WRITE | ENTER) {
             let saw = format!("user {name}, who runs the node, may not create {path}");
-            return Some(DoctorFinding::bad(CHECK, saw, format!("mkdir -p {path} && chown {name}: {path}")));
+            return Some(DoctorFinding::new_bad(
+                CHECK,
+                saw,
+                format!("mkdir -p {path} && chown {name}: {path}"),
+                RepairPage::FILE_OWNERS,
+            ));
         }
         let rights = |entry: &Path| READ | WRITE | if entry.is_dir() { ENTER } else { 0 };
         let Some(denied) =
@@ -129,7 +145,7 @@ impl<'a> SystemdServiceAccount<'a> {
         let command =
             if self.owns_path(&denied) { "chmod -R u+rwX".to_owned() } else { format!("chown -R {name}:") };
         let saw = format!("user {name}, who runs the node, may not write to {}", denied.display());
-        Some(DoctorFinding::bad(CHECK, saw, format!("{command} {path}")))
+        Some(DoctorFinding::new_bad(CHECK, saw, format!("{command} {path}"), RepairPage::FILE_OWNERS))
     }
 }
 

@@ -40,7 +40,7 @@ impl ReplicaDamageReport {
             return "check its disk";
         }
         "keep its directory, and start the nodes that are down: a group rebuilds the replica once it has a quorum without it; if it \
-         cannot, see \"A damaged log or snapshot\" in docs/operate/operations.md"
+         cannot, see docs/repair/damaged-log.md"
     }
 }
 

@@ -1,6 +1,7 @@
 //! Compares the nodes with each other: which one is much slower than the rest, and which has no work.
 
 use crate::finding::DoctorFinding;
+use crate::repair_page::RepairPage;
 use cluster_health::ScrapedMetrics;
 use cluster_health::map::{ControllerMapJson, GroupJson};
 use common::btree::CollectBTree;
@@ -83,8 +84,9 @@ pub(crate) fn check_latency_and_idleness<'a>(
             .push(DoctorFinding::ok("latency", format!("no node stands out: {least:.1} to {most:.1} ms")));
     }
     let idle = map.map(ControllerMapJson::idle_nodes).unwrap_or_default().into_iter();
-    findings
-        .extend(idle.map(|node| DoctorFinding::warning("placement", format!("n{node} {IDLE}"), IDLE_ADVICE)));
+    findings.extend(idle.map(|node| {
+        DoctorFinding::new_warning("placement", format!("n{node} {IDLE}"), IDLE_ADVICE, RepairPage::PLACEMENT)
+    }));
     findings
 }
 
@@ -94,7 +96,7 @@ fn check_disk_reads(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFinding
     let seconds = samples.find(|sample| sample.label("resource") == "disk_read")?.value;
     let saw = format!("n{node} has waited {seconds:.0} s for a read from its disk");
     let advice = format!("check n{node}'s disk; `flotilla node drain n{node}` moves its replicas away");
-    (seconds >= 1.0).then(|| DoctorFinding::warning("latency", saw, advice))
+    (seconds >= 1.0).then(|| DoctorFinding::new_warning("latency", saw, advice, RepairPage::SLOW_NODE))
 }
 
 /// A warning if `node` is far above at least half of the other nodes.
@@ -121,7 +123,7 @@ fn check_slow_node(
         "{}check n{node}'s disk, CPU limit or link, whichever is highest",
         transfer.unwrap_or_default()
     );
-    Some(DoctorFinding::warning("latency", saw, advice))
+    Some(DoctorFinding::new_warning("latency", saw, advice, RepairPage::SLOW_NODE))
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Checks for certificates that are about to expire.
 
 use crate::finding::DoctorFinding;
+use crate::repair_page::RepairPage;
 use service_cli::terminal::format_duration_ms;
 
 /// Seconds before expiry at which to warn, and to report as bad; the same as the alerts in `deploy/`.
@@ -22,9 +23,11 @@ pub fn certificate_expiry_finding(subject: &str, left: f64, lifetime: f64) -> Do
     };
     match left {
         _ if left < VERY_SOON.min(lifetime * VERY_SOON_PART) => {
-            DoctorFinding::bad("certificates", saw, ADVICE)
+            DoctorFinding::new_bad("certificates", saw, ADVICE, RepairPage::CERTIFICATE_EXPIRY)
         }
-        _ if left < SOON.min(lifetime * SOON_PART) => DoctorFinding::warning("certificates", saw, ADVICE),
+        _ if left < SOON.min(lifetime * SOON_PART) => {
+            DoctorFinding::new_warning("certificates", saw, ADVICE, RepairPage::CERTIFICATE_EXPIRY)
+        }
         _ => DoctorFinding::ok("certificates", saw),
     }
 }

@@ -1,11 +1,15 @@
 //! Reads the nodes' chunk storage, and describes its problems.
 
 use crate::fetcher::TimedFetcher;
+use crate::finding::DoctorFinding;
+use crate::repair_page::RepairPage;
 use crate::survey::ClusterStatusReports;
 use cluster_health::{ChunkStorageProblem, ChunkStorageStatus, NodeHttpFetcher};
 use service_cli::terminal::format_bytes;
 use service_host::chunks::ReleasedBlobs;
 use std::collections::BTreeMap;
+
+const CHECK: &str = "chunks";
 
 /// Each node's chunk storage, by node.
 pub type ChunkStorageByNode = BTreeMap<u64, ChunkStorageStatus>;
@@ -32,27 +36,40 @@ pub fn chunk_storage_problems(
     nodes: &ChunkStorageByNode,
     released: Option<ReleasedBlobs>,
 ) -> impl Iterator<Item = (String, String)> {
+    check_chunk_storage(nodes, released).map(|finding| (finding.saw, finding.advice.unwrap_or_default()))
+}
+
+/// One warning for each problem.
+pub(crate) fn check_chunk_storage(
+    nodes: &ChunkStorageByNode,
+    released: Option<ReleasedBlobs>,
+) -> impl Iterator<Item = DoctorFinding> {
     nodes.iter().flat_map(move |(node, status)| {
         let inodes = status.inode_shortage().map(|spare| {
             let advice = "delete small files, add a node, or give it a file system with more inodes";
-            (format!("n{node} has inodes for only {spare} more chunks"), room_advice(released, advice))
+            let saw = format!("n{node} has inodes for only {spare} more chunks");
+            DoctorFinding::new_warning(CHECK, saw, room_advice(released, advice), RepairPage::FULL_DISK)
         });
         inodes.into_iter().chain(status.problems().map(move |problem| describe(*node, problem, released)))
     })
 }
 
-fn describe(node: u64, problem: ChunkStorageProblem, released: Option<ReleasedBlobs>) -> (String, String) {
+fn describe(node: u64, problem: ChunkStorageProblem, released: Option<ReleasedBlobs>) -> DoctorFinding {
     match problem {
-        ChunkStorageProblem::NearlyFull { free_bytes } => (
+        ChunkStorageProblem::NearlyFull { free_bytes } => DoctorFinding::new_warning(
+            CHECK,
             format!("n{node} has only {} left for files", format_bytes(free_bytes)),
             room_advice(
                 released,
                 "delete files, add a node, or give it more disk (see also chunks.bytes_max)",
             ),
+            RepairPage::FULL_DISK,
         ),
-        ChunkStorageProblem::CorruptCopies { count } => (
+        ChunkStorageProblem::CorruptCopies { count } => DoctorFinding::new_warning(
+            CHECK,
             format!("n{node} has found corrupt chunks since it started ({count})"),
-            "check its disk; it replaces those that another node has intact".to_owned(),
+            "check its disk; it replaces those that another node has intact",
+            RepairPage::DAMAGED_DATA,
         ),
     }
 }

@@ -4,6 +4,7 @@ use crate::finding::DoctorFinding;
 use crate::groups::check_groups;
 use crate::node_probe::{MeasuredClockOffset, NodeDiagnosticData};
 use crate::refusals::check_refusals;
+use crate::repair_page::RepairPage;
 use crate::survey::{ClusterStatusReports, NodeStatusReport};
 use crate::{balance, certificates, links};
 use client::{ErrorClass, ErrorReason};
@@ -110,11 +111,11 @@ fn unreachable_finding(
     is_running: bool,
     silent: &[String],
 ) -> DoctorFinding {
-    let check = match remedy {
-        None => "ports",
-        Some(ConnectionAdvice::Token) => "access",
+    let (check, page) = match remedy {
+        None => ("ports", RepairPage::NODE_DOWN),
+        Some(ConnectionAdvice::Token) => ("access", RepairPage::ACCESS_DENIED),
         Some(ConnectionAdvice::Authority | ConnectionAdvice::Plain | ConnectionAdvice::Certificate) => {
-            "certificates"
+            ("certificates", RepairPage::CERTIFICATE_REFUSED)
         }
     };
     let advice = match remedy {
@@ -122,7 +123,7 @@ fn unreachable_finding(
         None if is_running => UNREADY_ADVICE,
         None => "start it with the directory that it had; where it runs, check for a firewall",
     };
-    DoctorFinding::bad(check, format!("no answer from {}", silent.join("; ")), advice)
+    DoctorFinding::new_bad(check, format!("no answer from {}", silent.join("; ")), advice, page)
 }
 
 /// Checks that nodes which respond here also reach each other.
@@ -139,7 +140,7 @@ fn check_peer_connectivity(
         let saw = format!("other nodes do not hear {}, which answers here", cut_off.join(", "));
         let advice = "let the nodes reach each other's peer_listen, both ways; see whether its address is the one it has, and what \
                       its log and theirs say of certificates";
-        return DoctorFinding::bad("ports", saw, advice);
+        return DoctorFinding::new_bad("ports", saw, advice, RepairPage::SLOW_LINKS);
     }
     DoctorFinding::ok("ports", format!("{} nodes answer", reports.len()))
 }
@@ -176,7 +177,7 @@ fn check_clocks(answers: &BTreeMap<u64, NodeDiagnosticData>, node_count: usize) 
         |(node, skew_ms)| Some(format!("n{node}'s clock is {}", SharedClockSkew::describe_skew(skew_ms)?));
     let skewed: Vec<String> = skews.into_iter().filter_map(describe).collect();
     if !skewed.is_empty() {
-        return DoctorFinding::warning("clocks", skewed.join("; "), advice);
+        return DoctorFinding::new_warning("clocks", skewed.join("; "), advice, RepairPage::CLOCKS);
     }
     let slowest = clocks.iter().min_by_key(|(_, clock)| clock.ms);
     let fastest = clocks.iter().max_by_key(|(_, clock)| clock.ms);
@@ -187,7 +188,7 @@ fn check_clocks(answers: &BTreeMap<u64, NodeDiagnosticData>, node_count: usize) 
     if apart - within > CLOCK_SKEW_MS_MAX.cast_signed() {
         let saw =
             format!("n{fast} is {apart} ms ahead of n{slow}, and no majority shows which of them is wrong");
-        return DoctorFinding::warning("clocks", saw, advice);
+        return DoctorFinding::new_warning("clocks", saw, advice, RepairPage::CLOCKS);
     }
     DoctorFinding::ok("clocks", format!("{} nodes within {} ms of each other", clocks.len(), apart + within))
 }
@@ -217,36 +218,59 @@ fn check_memory_and_disk(status: &NodeStatus, metrics: Option<&ScrapedMetrics>) 
                     format_bytes(tree_bytes as u64)
                 );
             }
-            DoctorFinding::bad("room", format!("n{node} takes no new data: {}", reasons.join("; ")), advice)
+            let page = shortage_page(metrics);
+            DoctorFinding::new_bad(
+                "room",
+                format!("n{node} takes no new data: {}", reasons.join("; ")),
+                advice,
+                page,
+            )
         }
-        Some(ResourceShortage::DiskLow(_)) => {
-            DoctorFinding::warning("room", saw, "make room on the disk before new data is refused")
-        }
+        Some(ResourceShortage::DiskLow(_)) => DoctorFinding::new_warning(
+            "room",
+            saw,
+            "make room on the disk before new data is refused",
+            RepairPage::FULL_DISK,
+        ),
         None => DoctorFinding::ok("room", saw),
     }
 }
 
+/// The page for a node that refuses new data. If it lacks both, the disk comes first, because values move from memory to disk.
+fn shortage_page(metrics: Option<&ScrapedMetrics>) -> RepairPage {
+    let shortages = metrics.into_iter().flat_map(|metrics| metrics.samples_named("flotilla_refuses_data"));
+    let scarce = Vec::from_iter(shortages.filter(|it| it.value > 0.0).map(|it| it.label("shortage")));
+    if scarce == ["memory"] { RepairPage::LOW_MEMORY } else { RepairPage::FULL_DISK }
+}
+
 fn check_inodes(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFinding> {
     let advice = "delete small files, of the cluster or of other programs on this disk (df -i counts them)";
-    Some(DoctorFinding::warning("room", format!("n{node}'s {}", metrics.describe_low_inodes()?), advice))
+    Some(DoctorFinding::new_warning(
+        "room",
+        format!("n{node}'s {}", metrics.describe_low_inodes()?),
+        advice,
+        RepairPage::FULL_DISK,
+    ))
 }
 
 fn replica_damage_finding(damage: &ReplicaDamageReport) -> DoctorFinding {
     match damage.replaced {
-        true => DoctorFinding::warning("disk", damage.to_string(), damage.advice()),
-        false => DoctorFinding::bad("disk", damage.to_string(), damage.advice()),
+        true => {
+            DoctorFinding::new_warning("disk", damage.to_string(), damage.advice(), RepairPage::DAMAGED_LOG)
+        }
+        false => DoctorFinding::new_bad("disk", damage.to_string(), damage.advice(), RepairPage::DAMAGED_LOG),
     }
 }
 
 fn check_storage_damage(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFinding> {
     let (what, advice) = metrics.describe_storage_damage()?;
-    Some(DoctorFinding::bad("disk", format!("n{node}: {what}"), advice))
+    Some(DoctorFinding::new_bad("disk", format!("n{node}: {what}"), advice, RepairPage::DAMAGED_LOG))
 }
 
 fn check_value_files(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFinding> {
     let damage = ValueStorageStatus::from_metrics(metrics)?.damage()?;
-    let finding = if damage.is_loss { DoctorFinding::bad } else { DoctorFinding::warning };
-    Some(finding("disk", format!("n{node} has {}", damage.what), damage.advice))
+    let finding = if damage.is_loss { DoctorFinding::new_bad } else { DoctorFinding::new_warning };
+    Some(finding("disk", format!("n{node} has {}", damage.what), damage.advice, RepairPage::DAMAGED_DATA))
 }
 
 /// Checks the log's sync latency since the node started.
@@ -257,7 +281,7 @@ fn check_sync_latency(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFindi
     Some(match slowest > SYNC_TIME_MAX {
         true => {
             let advice = "every write waits for a majority of disks: check what else writes to this disk, or replace it";
-            DoctorFinding::warning("disk", saw, advice)
+            DoctorFinding::new_warning("disk", saw, advice, RepairPage::SLOW_NODE)
         }
         false => DoctorFinding::ok("disk", saw),
     })
@@ -267,10 +291,11 @@ fn check_open_files(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFinding
     let (open, max) = (metrics.sum_series("process_open_fds")?, metrics.sum_series("process_max_fds")?);
     let saw = format!("n{node} has {open} of {max} files and sockets open");
     Some(match open > max * FILES_SHARE_MAX {
-        true => DoctorFinding::warning(
+        true => DoctorFinding::new_warning(
             "files",
             saw,
             "raise its hard limit (LimitNOFILE=, ulimit -Hn), and start it again",
+            RepairPage::OPEN_FILES,
         ),
         false => DoctorFinding::ok("files", saw),
     })
@@ -295,7 +320,12 @@ fn check_settings_match(
     let releases = group_nodes_by_value(statuses.iter().map(|status| (status.id, status.version.clone())));
     if releases.len() > 1 {
         let saw = format!("releases differ: {}", format_values(&releases));
-        findings.push(DoctorFinding::warning("settings", saw, "finish the upgrade"));
+        findings.push(DoctorFinding::new_warning(
+            "settings",
+            saw,
+            "finish the upgrade",
+            RepairPage::DIFFERING_SETTINGS,
+        ));
     }
     let limits = answers.iter().filter_map(|(node, answers)| {
         let RequestByteLimits { key_bytes_max, value_bytes_max, batch_bytes_max } = answers.limits?;
@@ -305,7 +335,7 @@ fn check_settings_match(
     if limits.len() > 1 {
         let saw = format!("limits of keys/values/batches differ: {}", format_values(&limits));
         let advice = "give all nodes the same limits: otherwise one node rejects what another accepts";
-        findings.push(DoctorFinding::bad("settings", saw, advice));
+        findings.push(DoctorFinding::new_bad("settings", saw, advice, RepairPage::DIFFERING_SETTINGS));
     }
     if findings.is_empty() {
         findings.push(DoctorFinding::ok("settings", "release and limits are the same on all nodes"));

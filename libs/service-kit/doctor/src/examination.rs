@@ -1,6 +1,7 @@
 //! Collects the data of all checks, and runs them.
 
-use crate::chunk_storage::{chunk_storage_problems, fetch_chunk_storage, fetch_released_blobs};
+use crate::chunk_storage::{check_chunk_storage, fetch_chunk_storage, fetch_released_blobs};
+use crate::data_kinds::data_finding;
 use crate::fetcher::TimedFetcher;
 use crate::finding::DoctorFinding;
 use crate::lost_group::GivenUpGroups;
@@ -13,7 +14,6 @@ use crate::{
     cluster, foreign_nodes, identity, links, lost_controller, lost_group, lost_majority, shards, zones,
 };
 use cluster_health::{ClusterHealth, NodeHttpFetcher};
-use service_host::KindFinding;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -82,8 +82,7 @@ pub async fn examine_cluster(
     findings.extend(lost_group::check_lost_groups(&health, map.as_ref(), &given_up.unwrap_or_default()));
     findings.extend(map.iter().flat_map(zones::check_zones));
     findings.extend(shard_list.iter().flat_map(shards::check_shard_balance));
-    let problems = chunk_storage_problems(&storage, released);
-    findings.extend(problems.map(|(saw, advice)| DoctorFinding::warning("chunks", saw, advice)));
+    findings.extend(check_chunk_storage(&storage, released));
     findings.extend(data.unwrap_or_default().findings.into_iter().map(data_finding));
     findings.extend(points.iter().filter_map(check_restore_points));
     ClusterDiagnosis { findings, unchecked }
@@ -120,13 +119,6 @@ fn without_small_lags(mut health: ClusterHealth, lag_entries_min: u64) -> Cluste
         }
     }
     health
-}
-
-fn data_finding(KindFinding { finding, .. }: KindFinding) -> DoctorFinding {
-    match finding.is_loss || finding.is_outage {
-        true => DoctorFinding::bad("data", finding.problem, finding.advice),
-        false => DoctorFinding::warning("data", finding.problem, finding.advice),
-    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Finds the groups that do not serve, and the replicas that lag or are away.
 
 use crate::finding::DoctorFinding;
+use crate::repair_page::RepairPage;
 use cluster_health::status::Role;
 use cluster_health::{ClusterHealth, GroupHealth, ReplicaHealth};
 
@@ -14,7 +15,12 @@ pub(crate) fn check_groups(ClusterHealth { groups, .. }: &ClusterHealth, remedy:
     if !failing.is_empty() {
         let advice =
             format!("{remedy}: a group needs a majority of its replicas; wipe no directory meanwhile");
-        return DoctorFinding::bad(GROUPS_CHECK, format!("not served: {}", failing.join(", ")), advice);
+        return DoctorFinding::new_bad(
+            GROUPS_CHECK,
+            format!("not served: {}", failing.join(", ")),
+            advice,
+            RepairPage::LOST_QUORUM,
+        );
     }
     let behind: Vec<String> = groups
         .iter()
@@ -23,7 +29,12 @@ pub(crate) fn check_groups(ClusterHealth { groups, .. }: &ClusterHealth, remedy:
     if !behind.is_empty() {
         let advice =
             "a replica that catches up needs no help; one that is away leaves its group without a spare";
-        return DoctorFinding::warning(GROUPS_CHECK, format!("behind: {}", behind.join("; ")), advice);
+        return DoctorFinding::new_warning(
+            GROUPS_CHECK,
+            format!("behind: {}", behind.join("; ")),
+            advice,
+            RepairPage::NODE_DOWN,
+        );
     }
     DoctorFinding::ok(GROUPS_CHECK, "all are served, and no replica is behind")
 }

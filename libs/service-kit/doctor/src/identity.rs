@@ -2,6 +2,7 @@
 
 use crate::fetcher::TimedFetcher;
 use crate::finding::DoctorFinding;
+use crate::repair_page::RepairPage;
 use crate::survey::NodeStatusReport;
 use cluster_health::NodeHttpFetcher;
 use common::btree::CollectBTree;
@@ -56,15 +57,23 @@ pub(crate) fn check_directories(
     for (node, identity) in reports.iter().filter_map(|it| it.id.zip(identities.get(&it.address))) {
         if let Some(DiskConflict { problem, advice }) = &identity.disk_conflict {
             let saw = format!("n{node}: {problem}");
-            findings.push(match all_groups_serve && identity.foreign_nodes.is_empty() {
-                true => DoctorFinding::warning("disks", saw, advice),
-                false => DoctorFinding::bad("disks", saw, advice),
+            let has_other_cluster = !identity.foreign_nodes.is_empty();
+            let page =
+                if has_other_cluster { RepairPage::SECOND_CLUSTER } else { RepairPage::ROLLED_BACK_DISK };
+            findings.push(match all_groups_serve && !has_other_cluster {
+                true => DoctorFinding::new_warning("disks", saw, advice, page),
+                false => DoctorFinding::new_bad("disks", saw, advice, page),
             });
             excluded.insert(node);
         }
         if identity.lacks_seeds {
             let saw = format!("neither `members` nor `join` of n{node} names another node");
-            findings.push(DoctorFinding::warning("settings", saw, SEEDS_ADVICE));
+            findings.push(DoctorFinding::new_warning(
+                "settings",
+                saw,
+                SEEDS_ADVICE,
+                RepairPage::MISSING_JOIN,
+            ));
         }
     }
     (findings, excluded)

@@ -1,6 +1,7 @@
 //! Finds broken and slow links between nodes, from each node's round trips to its peers.
 
 use crate::finding::DoctorFinding;
+use crate::repair_page::RepairPage;
 use cluster_health::ScrapedMetrics;
 use cluster_health::map::ControllerMapJson;
 use common::btree::CollectBTree;
@@ -48,7 +49,8 @@ fn check_broken_links(
     };
     let broken = round_trips.iter().filter(|(_, seconds)| seconds.is_infinite());
     let broken: Vec<String> = broken.filter_map(|(link, _)| describe(link)).collect();
-    (!broken.is_empty()).then(|| DoctorFinding::bad("links", broken.join("; "), BROKEN_ADVICE))
+    (!broken.is_empty())
+        .then(|| DoctorFinding::new_bad("links", broken.join("; "), BROKEN_ADVICE, RepairPage::SLOW_LINKS))
 }
 
 fn check_slow_links(round_trips: &BTreeMap<(u64, u64), f64>, limit: f64) -> Option<DoctorFinding> {
@@ -63,7 +65,7 @@ fn check_slow_links(round_trips: &BTreeMap<(u64, u64), f64>, limit: f64) -> Opti
         "check the link; if it is that slow for good, set raft.election_timeout_ms_max to {:.0} on every node",
         (seconds * 25.0).ceil() * 100.0
     );
-    (*seconds > limit).then(|| DoctorFinding::warning("links", saw, advice))
+    (*seconds > limit).then(|| DoctorFinding::new_warning("links", saw, advice, RepairPage::SLOW_LINKS))
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Recognises a data group without a quorum beside a controller that has one, and what is left to do after giving it up.
 
 use crate::finding::DoctorFinding;
+use crate::repair_page::RepairPage;
 use cluster_health::ClusterHealth;
 use cluster_health::map::ControllerMapJson;
 use serde::Deserialize;
@@ -31,10 +32,10 @@ pub(crate) fn check_lost_groups(
     let all = Vec::from_iter(unfinished.chain(&lost).map(|id| format!("g{id}"))).join(" ");
     let lost = lost.into_iter().map(|id| {
         let advice = format!(
-            "if most of its disks are lost for good, `flotilla group give-up {all}` shows what replacing it would cost: see \"A \
-             group is lost\" in docs/repair/lost-quorum.md; --allow-partial lists and backs up the other groups"
+            "if most of its disks are lost for good, `flotilla group give-up {all}` shows what replacing it would cost; \
+             --allow-partial lists and backs up the other groups"
         );
-        DoctorFinding::bad("lost group", format!("g{id} has no quorum, and the controller has"), advice)
+        DoctorFinding::new_bad("lost group", format!("g{id} has no quorum, and the controller has"), advice, RepairPage::LOST_GROUP)
     });
     lost.chain(given_up.groups.iter().map(|group| check_given_up(group, &all))).collect()
 }
@@ -42,17 +43,19 @@ pub(crate) fn check_lost_groups(
 fn check_given_up(GivenUpGroup { id, finished }: &GivenUpGroup, all: &str) -> DoctorFinding {
     if *finished {
         let advice = format!("once you need nothing from them, `flotilla group forget g{id}` deletes them");
-        return DoctorFinding::warning(
+        return DoctorFinding::new_warning(
             "lost group",
             format!("g{id} is given up, and nodes keep any replicas of it"),
             advice,
+            RepairPage::LOST_GROUP,
         );
     }
     let advice =
         format!("if the command has ended, run `flotilla group give-up {all}` again, with the same --from");
-    DoctorFinding::bad(
+    DoctorFinding::new_bad(
         "lost group",
         format!("g{id} is given up, but its shards or their chunks are not recreated yet"),
         advice,
+        RepairPage::LOST_GROUP,
     )
 }

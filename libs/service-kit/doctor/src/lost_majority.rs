@@ -1,6 +1,7 @@
 //! Recognises a cluster that has lost most of its disks, whether their nodes are down or run again with empty ones.
 
 use crate::finding::DoctorFinding;
+use crate::repair_page::RepairPage;
 use cluster_health::status::NodeStatus;
 use cluster_health::{ClusterHealth, GroupHealth};
 use common::btree::CollectBTree;
@@ -9,7 +10,7 @@ use std::collections::BTreeSet;
 const CHECK: &str = "disks";
 
 const RECOVERY: &str = "stop all nodes and keep every directory; `flotilla recover DIRECTORY... --to FOLDER` turns the remaining \
-                        ones into a backup for a new cluster (docs/repair/lost-quorum.md)";
+                        ones into a backup for a new cluster";
 
 /// A finding if no group of data serves, for lack of replicas. While one does, the cluster can be repaired in place.
 pub(crate) fn check_lost_majority(health: &ClusterHealth, statuses: &[NodeStatus]) -> Option<DoctorFinding> {
@@ -38,10 +39,11 @@ pub(crate) fn check_lost_majority(health: &ClusterHealth, statuses: &[NodeStatus
         "no majority of replicas is left in {groups}: {}",
         Vec::from_iter(nodes.iter().map(describe)).join(", ")
     );
-    Some(DoctorFinding::bad(
+    Some(DoctorFinding::new_bad(
         CHECK,
         saw,
         format!("start these nodes with the directories that they had. If those are lost, {RECOVERY}"),
+        RepairPage::LOST_MAJORITY,
     ))
 }
 
@@ -50,8 +52,14 @@ pub fn check_without_status(unready: &[(String, String)]) -> Option<DoctorFindin
     let reasons = Vec::from_iter(unready.iter().map(|(address, why)| format!("{address}: {why}"))).join("; ");
     let advice =
         format!("run every node with the directory that it last had. If most of those are lost, {RECOVERY}");
-    (!unready.is_empty())
-        .then(|| DoctorFinding::bad(CHECK, format!("no node reports its status: {reasons}"), advice))
+    (!unready.is_empty()).then(|| {
+        DoctorFinding::new_bad(
+            CHECK,
+            format!("no node reports its status: {reasons}"),
+            advice,
+            RepairPage::LOST_QUORUM,
+        )
+    })
 }
 
 #[cfg(test)]

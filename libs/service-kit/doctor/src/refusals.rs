@@ -1,6 +1,7 @@
 //! Reports the clients that a node has recently turned away. A node of an earlier release reports none.
 
 use crate::finding::DoctorFinding;
+use crate::repair_page::RepairPage;
 use cluster_health::{MetricSample, ScrapedMetrics};
 
 /// How long a refusal is reported, in seconds.
@@ -14,7 +15,7 @@ pub(crate) fn check_refusals(node: u64, metrics: &ScrapedMetrics) -> Vec<DoctorF
         let ([_, source, reason], age) = (cause_of(last), last.value);
         let saw = format!("n{node}, {source}: {reason} ({total} since its start, the last {age} s ago)");
         let advice = format!("{}; the node's log has details under \"refused:\"", last.label("remedy"));
-        Some(DoctorFinding::warning("refusals", saw, advice))
+        Some(DoctorFinding::new_warning("refusals", saw, advice, RepairPage::REFUSED_CLIENTS))
     };
     let ages = metrics.samples_named("flotilla_refusal_age_seconds");
     ages.filter(|age| age.value < RECENT_SECONDS).filter_map(finding).collect()

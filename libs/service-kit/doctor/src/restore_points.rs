@@ -1,6 +1,7 @@
 //! Checks that restore points keep coming, where the cluster expects them.
 
 use crate::finding::DoctorFinding;
+use crate::repair_page::RepairPage;
 use common::units::format_duration_ms;
 use serde::Deserialize;
 
@@ -27,7 +28,7 @@ pub(crate) fn check_restore_points(status: &RestorePointStatus) -> Option<Doctor
     };
     saw.extend(status.last_error.iter().map(|why| format!("; last error: {why}")));
     Some(match status.is_overdue || status.last_error.is_some() {
-        true => DoctorFinding::warning(CHECK, saw, ADVICE),
+        true => DoctorFinding::new_warning(CHECK, saw, ADVICE, RepairPage::OVERDUE_RESTORE_POINT),
         false => DoctorFinding::ok(CHECK, saw),
     })
 }

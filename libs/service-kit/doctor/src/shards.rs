@@ -1,6 +1,7 @@
 //! Names the shards that no move can help, and the nodes that hold far more than their share.
 
 use crate::finding::DoctorFinding;
+use crate::repair_page::RepairPage;
 use serde::Deserialize;
 use service_cli::terminal::format_bytes;
 
@@ -47,8 +48,9 @@ pub(crate) fn check_shard_balance(list: &ShardList) -> Vec<DoctorFinding> {
         let rate = shard.too_hot.then_some(shard.reads_per_second + shard.writes_per_second);
         describe_unplaceable_shard(shard.id, shard.bytes.filter(|_| shard.too_large), rate)
     });
-    let mut findings: Vec<DoctorFinding> =
-        unplaceable.map(|saw| DoctorFinding::warning("placement", saw, SPLIT_ADVICE)).collect();
+    let mut findings: Vec<DoctorFinding> = unplaceable
+        .map(|saw| DoctorFinding::new_warning("placement", saw, SPLIT_ADVICE, RepairPage::PLACEMENT))
+        .collect();
     let is_overfull = |node: &&NodeShare| {
         node.bytes.saturating_sub(node.share_bytes) > (node.share_bytes / 4).max(EXCESS_BYTES_MIN)
     };
@@ -60,7 +62,12 @@ pub(crate) fn check_shard_balance(list: &ShardList) -> Vec<DoctorFinding> {
             format_bytes(node.share_bytes)
         );
         let advice = "if this lasts, look for large or pinned shards in `flotilla shard list --sort size`";
-        DoctorFinding::warning("placement", saw, list.growth_obstacle.as_deref().unwrap_or(advice))
+        DoctorFinding::new_warning(
+            "placement",
+            saw,
+            list.growth_obstacle.as_deref().unwrap_or(advice),
+            RepairPage::PLACEMENT,
+        )
     }));
     findings
 }

@@ -1,6 +1,7 @@
 //! Checks that no group depends on a single zone.
 
 use crate::finding::DoctorFinding;
+use crate::repair_page::RepairPage;
 use cluster_health::map::{ControllerMapJson, GroupJson};
 use common::btree::CollectBTree;
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,7 +60,7 @@ pub(crate) fn check_zones(map: &ControllerMapJson) -> Vec<DoctorFinding> {
         let saw = format!(
             "zone {zone} holds half or more of the voters of {groups}: no majority is left if it fails"
         );
-        DoctorFinding::warning("zones", saw, advice)
+        DoctorFinding::new_warning("zones", saw, advice, RepairPage::ZONES)
     };
     critical.into_iter().map(warn).collect()
 }

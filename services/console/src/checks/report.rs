@@ -3,7 +3,7 @@
 use super::cluster::BackupStatus;
 use crate::cached_check::CheckResult;
 use crate::format::format_count_with_noun;
-use cluster_doctor::{ClusterDiagnosis, DoctorFinding, FindingSeverity};
+use cluster_doctor::{ClusterDiagnosis, DoctorFinding, FindingSeverity, RepairPage};
 use common::sort::SortIndirect;
 use common::units::format_duration_ms;
 use service_host::HealthProblem;
@@ -31,6 +31,7 @@ pub(crate) struct ListedProblem {
     pub(crate) summary: String,
     /// Has commands between backticks.
     pub(crate) remedy: Option<String>,
+    pub(crate) repair_page: Option<RepairPage>,
     pub(crate) url: Option<String>,
 }
 
@@ -68,7 +69,14 @@ impl ListedProblem {
             FindingSeverity::Bad => Tone::Critical,
         };
         let summary = format!("{}: {}", finding.check, finding.saw);
-        Some(Self { tone, source: "Doctor", summary, remedy: finding.advice.clone(), url: None })
+        Some(Self {
+            tone,
+            source: "Doctor",
+            summary,
+            remedy: finding.advice.clone(),
+            repair_page: finding.repair_page,
+            url: None,
+        })
     }
 }
 
@@ -82,6 +90,7 @@ impl ProblemReport {
         if let Some(rest) = problems.get_mut(CLUSTER_PROBLEMS_MAX) {
             rest.summary = format!("and {} more", count - CLUSTER_PROBLEMS_MAX);
             rest.remedy = Some("`flotilla doctor` lists all".to_owned());
+            rest.repair_page = None;
         }
         self.count += count;
         self.problems.extend(problems);
@@ -112,6 +121,7 @@ impl ProblemReport {
                 source: "Backups",
                 summary,
                 remedy,
+                repair_page: Some(RepairPage::OVERDUE_BACKUP),
                 url: None,
             });
             self.count += 1;
@@ -132,7 +142,14 @@ impl ProblemReport {
                 SERVICE_PROBLEMS_MAX => (format!("and {} more", service.count - index), format!("/{name}")),
                 _ => (problem.summary.clone(), problem.url.clone()),
             };
-            ListedProblem { tone: problem.tone, source, summary, remedy: None, url: Some(url) }
+            ListedProblem {
+                tone: problem.tone,
+                source,
+                summary,
+                remedy: None,
+                repair_page: None,
+                url: Some(url),
+            }
         }));
     }
 

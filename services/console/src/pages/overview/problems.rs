@@ -39,7 +39,9 @@ pub(super) fn render_problems(report: &ProblemReport) -> Markup {
     }
 }
 
-fn render_problem(ListedProblem { tone, source, summary, remedy, url }: &ListedProblem) -> Markup {
+fn render_problem(
+    ListedProblem { tone, source, summary, remedy, repair_page, url }: &ListedProblem,
+) -> Markup {
     html! {
         li data-name={ (source) (url.as_deref().unwrap_or_default()) } {
             (badge(*tone, if *tone == Tone::Critical { "critical" } else { "warning" }))
@@ -51,6 +53,7 @@ fn render_problem(ListedProblem { tone, source, summary, remedy, url }: &ListedP
                         @for (index, text) in remedy.split('`').enumerate() {
                             @if index % 2 == 1 { code { (text) } } @else { (text) }
                         }
+                        @if let Some(page) = repair_page { " · See " code { (page) } }
                     }
                 }
             }
