@@ -35,7 +35,8 @@ pub(crate) fn write_certificate_metrics(tls: &Tls, into: &mut MetricsText) {
     let expires = tls.expires().map_or_else(|| "+Inf".to_owned(), |seconds| seconds.to_string());
     into.single(name, MetricKind::Gauge, help, expires);
     let name = "flotilla_certificate_not_before_timestamp_seconds";
-    let help = "From when on that certificate is good, in seconds since 1970; -Inf without any.";
+    let help =
+        "When the certificate that expires first becomes valid, in seconds since 1970; -Inf without any.";
     let not_before = tls.not_before().map_or_else(|| "-Inf".to_owned(), |seconds| seconds.to_string());
     into.single(name, MetricKind::Gauge, help, not_before);
 }

@@ -30,7 +30,7 @@ pub(super) fn write_metrics(into: &mut MetricsText) {
         into.single("process_virtual_memory_bytes", MetricKind::Gauge, help, bytes);
     }
     if let Ok(bytes) = resident_bytes() {
-        let help = "Memory that the process takes.";
+        let help = "Resident memory of the process, in bytes.";
         into.single("process_resident_memory_bytes", MetricKind::Gauge, help, bytes);
     }
     // Listing the directory uses a descriptor itself.
@@ -39,7 +39,7 @@ pub(super) fn write_metrics(into: &mut MetricsText) {
         into.single("process_open_fds", MetricKind::Gauge, "Files and sockets that are open.", open);
     }
     if let Some(max) = parse_fd_limit(&read("/proc/self/limits")) {
-        into.single("process_max_fds", MetricKind::Gauge, "How many may be open.", max);
+        into.single("process_max_fds", MetricKind::Gauge, "The limit on open files and sockets.", max);
     }
 }
 

@@ -48,7 +48,7 @@ const GROUP: &[GroupMetric<GroupStatus>] = &[
     (
         "flotilla_group_recovered",
         MetricKind::Gauge,
-        "1 once the replica holds all that it showed before its start.",
+        "1 once the replica holds all that it may have served before a restart or a snapshot.",
         |status| u64::from(status.recovered),
     ),
 ];
@@ -61,7 +61,7 @@ struct ReplicaUsage {
 
 /// Metrics of data groups.
 const DATA: &[GroupMetric<ReplicaUsage>] = &[
-    ("flotilla_group_keys", MetricKind::Gauge, "Keys present.", |usage| usage.store.keys),
+    ("flotilla_group_keys", MetricKind::Gauge, "Keys that the replica holds.", |usage| usage.store.keys),
     ("flotilla_group_bytes", MetricKind::Gauge, "Bytes of keys and values.", |usage| usage.store.bytes),
     ("flotilla_group_sessions", MetricKind::Gauge, "Client sessions remembered.", |usage| {
         usage.store.sessions
@@ -83,9 +83,12 @@ type LaneSample = (&'static str, MetricKind, &'static str, fn(&LaneStats) -> u64
 const LANE: &[LaneSample] = &[
     ("flotilla_lane_frames_sent_total", MetricKind::Counter, "Frames written.", |lane| lane.frames_sent),
     ("flotilla_lane_bytes_sent_total", MetricKind::Counter, "Bytes written.", |lane| lane.bytes_sent),
-    ("flotilla_lane_writes_total", MetricKind::Counter, "Writes that the frames left in.", |lane| {
-        lane.writes
-    }),
+    (
+        "flotilla_lane_writes_total",
+        MetricKind::Counter,
+        "Socket writes; each sends one or more frames.",
+        |lane| lane.writes,
+    ),
     ("flotilla_lane_frames_received_total", MetricKind::Counter, "Frames read.", |lane| lane.frames_received),
     ("flotilla_lane_bytes_received_total", MetricKind::Counter, "Bytes read.", |lane| lane.bytes_received),
     ("flotilla_lane_connects_total", MetricKind::Counter, "Connections made.", |lane| lane.connects),
@@ -105,7 +108,12 @@ const LANE: &[LaneSample] = &[
     ("flotilla_lane_timeouts_total", MetricKind::Counter, "Calls and streams that timed out.", |lane| {
         lane.timeouts
     }),
-    ("flotilla_lane_refused_total", MetricKind::Counter, "Calls refused unsent.", |lane| lane.refused),
+    (
+        "flotilla_lane_refused_total",
+        MetricKind::Counter,
+        "Calls that the node refused before sending them.",
+        |lane| lane.refused,
+    ),
 ];
 
 /// Appends the metrics of the node's groups, log and transport; `own` is its replica of the controller's group.
@@ -252,8 +260,7 @@ fn write_shard_metrics(traffic: &ShardTrafficCounters, into: &mut MetricsText) {
         shards.sort_indirect_by_key(|(shard, ..)| *shard);
     }
     let name = "flotilla_shard_operations_total";
-    let help =
-        "Operations that this node carried out on a shard, those that other nodes sent here among them.";
+    let help = "Operations that this node executed on a shard, including those that other nodes forwarded.";
     into.family(name, MetricKind::Counter, help);
     for (shard, reads, writes) in shards {
         let shard = shard.0.to_string();
@@ -309,7 +316,12 @@ fn write_value_metrics(stats: &ValueStats, into: &mut MetricsText) {
         ("flotilla_value_memory_bytes", Gauge, "Bytes of values in memory.", stats.memory_bytes),
         ("flotilla_value_cold_bytes", Gauge, "Bytes of values that are only on disk.", stats.cold_bytes),
         ("flotilla_value_file_bytes", Gauge, "Size of the value files.", stats.file_bytes),
-        ("flotilla_value_file_live_bytes", Gauge, "Bytes of them that keys refer to.", stats.live_file_bytes),
+        (
+            "flotilla_value_file_live_bytes",
+            Gauge,
+            "Bytes in the value files that keys still refer to.",
+            stats.live_file_bytes,
+        ),
         ("flotilla_value_hits_total", Counter, "Values that were read from memory.", stats.hits),
         ("flotilla_value_misses_total", Counter, "Values that were read from disk.", stats.misses),
         (
@@ -363,11 +375,15 @@ fn write_disk_space_metrics(host: &Host, into: &mut MetricsText) {
             ("flotilla_disk_total_bytes", "Capacity of the data directory's disk.", space.total),
             (
                 "flotilla_disk_room_bytes",
-                "What is free on it, and what the node has set aside.",
+                "Free bytes on the data directory's disk, including those that the node has set aside.",
                 space.room(),
             ),
             ("flotilla_disk_needed_bytes", "Free space withheld from new data.", needed),
-            ("flotilla_disk_ballast_bytes", "Disk space reserved in the ballast.", space.ballast),
+            (
+                "flotilla_disk_ballast_bytes",
+                "Disk space that the node has set aside, to release when the disk is full.",
+                space.ballast,
+            ),
             ("flotilla_disk_low", "1 while disk space or inodes are low.", u64::from(is_low)),
         ];
         for (name, help, value) in gauges {

@@ -34,7 +34,11 @@ pub(crate) async fn render_page(endpoint: &EtcdEndpoint) -> Result<String, Statu
     if let Some(state) = state {
         for (name, help, value) in [
             ("etcd_mvcc_db_total_size_in_bytes", "The tree's size, with its history.", state.bytes),
-            ("etcd_mvcc_db_total_size_in_use_in_bytes", "The same: a tree has no free pages.", state.bytes),
+            (
+                "etcd_mvcc_db_total_size_in_use_in_bytes",
+                "The tree's size in use, which is all of it: a tree has no free pages.",
+                state.bytes,
+            ),
             ("etcd_debugging_mvcc_keys_total", "The tree's keys.", state.keys),
             ("etcd_debugging_mvcc_current_revision", "The tree's revision.", state.revision),
             ("etcd_debugging_mvcc_compact_revision", "The revision of the last compaction.", state.compacted),
@@ -47,10 +51,14 @@ pub(crate) async fn render_page(endpoint: &EtcdEndpoint) -> Result<String, Statu
     for (name, help, count) in [
         (
             "flotilla_etcd_shared_calls_total",
-            "Calls into the node that requests have shared.",
+            "Calls into the node that served a batch of requests together.",
             &shared.turn_count,
         ),
-        ("flotilla_etcd_shared_requests_total", "The requests in those calls.", &shared.request_count),
+        (
+            "flotilla_etcd_shared_requests_total",
+            "Requests that were served in shared calls.",
+            &shared.request_count,
+        ),
     ] {
         page.single(name, Counter, help, count.load(Relaxed));
     }

@@ -27,22 +27,35 @@ const SCRAPE_INTERVAL_MS: CustomSetting = CustomSetting::new::<IntervalMs>(
     "How often this node records its own metrics and scrapes a target that sets no interval, in ms.",
 );
 
-const RAW_DAYS: CustomSetting =
-    CustomSetting::new::<Days>("raw_days", "15", "How long every sample is kept, in days. Of this and the next three, the nodes' largest value wins, unless
-     `flotilla setting` sets one.").cluster_wide();
+const RAW_DAYS: CustomSetting = CustomSetting::new::<Days>(
+    "raw_days",
+    "15",
+    "How long every sample is kept, in days. The nodes' largest value wins, unless
+     `flotilla setting` sets one.",
+)
+.cluster_wide();
 
-const MINUTE_DAYS: CustomSetting =
-    CustomSetting::new::<Days>("minute_days", "730", "How long the rollups of a minute are kept, in days.")
-        .cluster_wide();
+const MINUTE_DAYS: CustomSetting = CustomSetting::new::<Days>(
+    "minute_days",
+    "730",
+    "How long the rollups of a minute are kept, in days.
+     The nodes' largest value wins, unless `flotilla setting` sets one.",
+)
+.cluster_wide();
 
-const HOUR_DAYS: CustomSetting =
-    CustomSetting::new::<Days>("hour_days", "3650", "How long the rollups of an hour are kept, in days.")
-        .cluster_wide();
+const HOUR_DAYS: CustomSetting = CustomSetting::new::<Days>(
+    "hour_days",
+    "3650",
+    "How long the rollups of an hour are kept, in days.
+     The nodes' largest value wins, unless `flotilla setting` sets one.",
+)
+.cluster_wide();
 
 const RETENTION_BYTES: CustomSetting = CustomSetting::new::<RetentionBytes>(
     "retention_bytes",
     "10737418240",
-    "Most bytes of samples and rollups, before replication. Beyond it the oldest lose resolution, then are deleted.",
+    "Most bytes of samples and rollups, before replication. Beyond it the oldest lose resolution, then are deleted.
+     The nodes' largest value wins, unless `flotilla setting` sets one.",
 ).cluster_wide();
 
 const SENDER_SERIES_MAX: CustomSetting = CustomSetting::new::<SeriesCount>(

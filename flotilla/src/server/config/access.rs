@@ -14,8 +14,8 @@ proto::settings! {
         /// not undo its revocation. Give the file to one node, or the same file to all. `flotilla init` writes only
         /// the token's digest there.
         pub(crate) first_token_file: PathBuf = PathBuf::new(),
-        /// Services whose ports admit callers without a token. `dns`, `balancer`, `web` and `members` cannot ask for a
-        /// token, so their ports stay closed where tokens are required unless they are listed.
+        /// Services whose ports admit callers without a token. `dns`, `balancer`, `web`, `members`, `syslog` and `tftp`
+        /// cannot ask for a token, so their ports stay closed where tokens are required unless they are listed.
         pub(crate) public: List = List::new(),
         /// Services that take tokens and may still have a /plaintext port beyond loopback, for clients without TLS. Their
         /// credentials and data cross the network unencrypted.

@@ -12,12 +12,12 @@ proto::settings! {
     pub(crate) struct BackupConfig {
         /// Whether this node takes scheduled backups and restore points. Turn it off where the destination is out of reach.
         pub(crate) enabled: bool = true,
-        /// File with a token of the role `backup`. Needed if tokens are required. Each backup rereads this file and the next two.
+        /// File with a token of the role `backup`. Needed if tokens are required. Each backup rereads it.
         pub(crate) token_file: PathBuf = PathBuf::new(),
-        /// File with the passphrase that encrypts backups. Give all nodes the same.
+        /// File with the passphrase that encrypts backups. Give all nodes the same. Each backup rereads it.
         pub(crate) passphrase_file: PathBuf = PathBuf::new(),
         /// File with `AWS_…=value` lines for an S3 store. They override the node's own variables. `TMPDIR` there names the
-        /// folder for a temporary copy of all keys, in place of the data directory.
+        /// folder for a temporary copy of all keys, in place of the data directory. Each backup rereads it.
         pub(crate) environment_file: PathBuf = PathBuf::new(),
     }
 }

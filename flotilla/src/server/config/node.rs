@@ -70,13 +70,14 @@ proto::settings! {
         /// Shards, fixed when the cluster is created. At least `groups`. A node does not start with another number later.
         /// More shards move in smaller pieces.
         pub(crate) shards: u32 = SHARDS_DEFAULT; range = 1..=SHARDS_MAX,
-        /// Time for which a founder on an empty directory listens for its former cluster, in ms. It joins a cluster that calls
-        /// it as a member, and founds none. Raise it if other nodes take longer to reach a restarted one, as with cached names.
-        /// A call within the first hour takes the new cluster out of service. 0 turns both off, and puts such a cluster back.
+        /// How long a founding member with an empty data directory waits for its former cluster, in ms. If that cluster calls
+        /// it as a member in this time, the node joins it instead of founding a new one. Raise it if other nodes take longer to
+        /// reach a restarted one, as with cached names. If the call comes later but within the first hour, the new cluster goes
+        /// out of service. 0 turns off both checks, and puts such a cluster back into service.
         pub(crate) founding_wait_ms: u64 = 1_200,
         /// Founding members, the same on every node. Empty: this node is a cluster of its own. Write one line for each:
-        /// 1 = { peer = "10.0.0.1:7201", http = "10.0.0.1:7101" }
-        /// In a variable or flag: FLOTILLA_MEMBERS="1=10.0.0.1:7201/10.0.0.1:7101,2=…"
+        /// `1 = { peer = "10.0.0.1:7201", http = "10.0.0.1:7101" }`.
+        /// In a variable or flag: `FLOTILLA_MEMBERS="1=10.0.0.1:7201/10.0.0.1:7101,2=…"`.
         pub(crate) members: FoundingMembers = FoundingMembers::default(),
         /// How large keys, values and batches may be.
         pub(crate) limits: Limits = Limits::default(),

@@ -11,7 +11,7 @@ proto::settings! {
         /// connections; `accept` dials peers without TLS, `prefer` with it. Move all nodes one step before the next.
         pub(crate) mode: TlsMode = TlsMode::Off; reloadable = true,
         /// PEM file with the node's certificate chain. It must name the hosts by which others reach the node. The node
-        /// rereads this file and the next two when they change.
+        /// rereads this file, `key` and `authority` when they change.
         pub(crate) certificate: PathBuf = PathBuf::new(); reloadable = true,
         /// PEM file with the certificate's key.
         pub(crate) key: PathBuf = PathBuf::new(); reloadable = true,

@@ -61,7 +61,7 @@ impl WeakChunkStorage {
         }
         for (name, kind, help, value) in [
             ("stored", Gauge, "Chunks of files on this node's disk.", status.chunks),
-            ("stored_bytes", Gauge, "Bytes of those chunks.", status.bytes),
+            ("stored_bytes", Gauge, "Bytes of the chunks on this node's disk.", status.bytes),
             ("free_bytes", Gauge, "Bytes that this node can still take for chunks.", status.free_bytes),
             ("lost", Gauge, "The cluster's chunks that have no intact copy.", census.lost_chunks),
             (
@@ -79,7 +79,12 @@ impl WeakChunkStorage {
                 status.unchecked_slots,
             ),
             ("repaired_total", Counter, "Chunks fetched from other nodes.", status.repaired_chunks),
-            ("repaired_bytes_total", Counter, "Bytes of those chunks.", status.repaired_bytes),
+            (
+                "repaired_bytes_total",
+                Counter,
+                "Bytes of the chunks fetched from other nodes.",
+                status.repaired_bytes,
+            ),
             ("corrupt_total", Counter, "Chunks that failed their checksum.", status.corrupt_chunks),
             ("collected_total", Counter, "Unreferenced chunks deleted.", status.collected_chunks),
             ("scrubbed_bytes_total", Counter, "Bytes that the scrub has verified.", status.scrubbed_bytes),

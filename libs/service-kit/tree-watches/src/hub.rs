@@ -58,7 +58,7 @@ impl WatchMetrics {
     pub fn register(host: &Host) -> Self {
         let metrics = Self::default();
         host.register_metric("watch_streams", "Open watch streams", metrics.streams.clone());
-        host.register_metric("watchers", "Watchers on those streams", metrics.watchers.clone());
+        host.register_metric("watchers", "Watchers on all open watch streams", metrics.watchers.clone());
         host.register_metric("watcher_bytes", "Memory reserved for watchers", metrics.watcher_bytes.clone());
         host.register_metric("events", "Changes passed to watchers", metrics.events.clone());
         host.register_metric(

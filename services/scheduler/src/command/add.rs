@@ -35,7 +35,7 @@ Examples:
 #[command(group(ArgGroup::new("when").required(true).args(["cron", "every", "at", "after"])))]
 #[command(group(ArgGroup::new("what").required(true).args(["url", "topic", "mapreduce", "command"])))]
 pub(super) struct ScheduleAddArgs {
-    /// The schedule's name: letters, digits, -, _ and .
+    /// The schedule's name: letters, digits, hyphens, underscores and dots
     name: String,
     /// A cron expression: minute, hour, day, month and weekday, optionally after seconds; or @daily and the like
     #[arg(long, value_name = "EXPRESSION")]
