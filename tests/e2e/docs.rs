@@ -5,4 +5,5 @@ mod lab;
 mod lab_cap;
 mod lab_workbench;
 mod manual;
+mod reference;
 mod rust_client_page;

@@ -4,6 +4,8 @@
 //! and its exit codes. `tests` checks the rules that each command has to follow by itself.
 
 #[cfg(test)]
+mod reference;
+#[cfg(test)]
 pub(crate) mod tests;
 
 use clap::{Arg, Args, Command};

@@ -15,6 +15,8 @@ mod members;
 mod node;
 mod otel_variables;
 mod precedence;
+#[cfg(test)]
+mod reference;
 mod render;
 mod sample;
 mod schema;

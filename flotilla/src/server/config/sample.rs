@@ -1,5 +1,4 @@
-//! Writes the sample configuration from the declarations of the settings. The tests here also derive the tables of
-//! docs/operate/configure.md.
+//! Writes the sample configuration from the declarations of the settings.
 
 use super::Config;
 use super::schema::{ConfigField, list_settings_with_values};
@@ -53,14 +52,6 @@ mod tests {
     use crate::server::config::{ConfigOverrides, load_config};
     use std::fs;
 
-    const PAGE: &str = "../docs/operate/configure.md";
-
-    /// The page's generated part follows this line.
-    const MARKER: &str = "<!-- generated: UPDATE_DOCS=1 cargo test -p flotilla reference_page -->\n";
-
-    /// The page lists these without descriptions, which the sample has.
-    const TUNING_SECTIONS: [&str; 5] = ["raft", "storage", "chunks", "transport", "http"];
-
     /// The sample loads as the default configuration.
     #[test]
     fn sample_equals_defaults() {
@@ -84,54 +75,5 @@ mod tests {
             let is_field = line.contains(" = ") && !line.starts_with('#');
             assert!(!is_field || above.starts_with("# "), "no description: {line}");
         }
-    }
-
-    /// The tables of the reference page equal the declarations. No service's own defaults are part of them.
-    #[test]
-    fn reference_page_is_current() {
-        let page = fs::read_to_string(PAGE).unwrap();
-        let (prose, found) = page.split_once(MARKER).unwrap();
-        let wanted = tables();
-        if std::env::var_os("UPDATE_DOCS").is_some() {
-            return fs::write(PAGE, format!("{prose}{MARKER}{wanted}")).unwrap();
-        }
-        assert!(
-            found == wanted,
-            "configuration.md is out of date; see {MARKER}It should end with:\n{wanted}"
-        );
-    }
-
-    fn tables() -> String {
-        let mut config = Config::default();
-        config.services.0 = [("NAME".to_owned(), service_host::Settings::listening(""))].into();
-        let (tuning, main): (Vec<ConfigField>, Vec<ConfigField>) = list_settings_with_values(config)
-            .into_iter()
-            .partition(|field| TUNING_SECTIONS.contains(&field.section()));
-        let mut text = "\n| Setting | Default | Meaning |\n|---|---|---|\n".to_owned();
-        for field in &main {
-            let description = field.setting.description.split_whitespace().collect::<Vec<_>>().join(" ");
-            let meaning = description.split(". ").next().unwrap_or_default().trim_end_matches('.');
-            let range = range(field).map(|range| format!("; {range}")).unwrap_or_default();
-            let reload = if field.setting.is_reloadable { " (SIGHUP)" } else { "" };
-            text += &format!("| `{}` | {} | {meaning}{range}{reload} |\n", field.path, default(field));
-        }
-        text += "\n| Tuning setting | Default | Range |\n|---|---|---|\n";
-        for field in &tuning {
-            let range = range(field).unwrap_or_else(|| "-".to_owned());
-            text += &format!("| `{}` | {} | {range} |\n", field.path, default(field));
-        }
-        text
-    }
-
-    fn default(field: &ConfigField) -> String {
-        match field.path.as_str() {
-            "services.NAME.enabled" | "services.NAME.listen" => "varies".to_owned(),
-            _ => format!("`{}`", field.value),
-        }
-    }
-
-    fn range(field: &ConfigField) -> Option<String> {
-        let range = field.setting.range?;
-        Some(range.max.map_or(format!("≥{}", range.min), |max| format!("{}–{max}", range.min)))
     }
 }
