@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tests::{Cluster, Shape, eventually};
 
 /// On any node, a lock ends with its session and the session with its check; a DNS rebinding request from a browser is
-/// rejected.
+/// rejected. A node that has missed a write reads it at once, and the key outlasts the death of all nodes.
 #[tokio::test(flavor = "multi_thread")]
 async fn locks_go_with_their_sessions() {
-    let (_cluster, ports) = start_with_service(Shape::default().with_fast_elections(), "consul").await;
+    let (mut cluster, ports) = start_with_service(Shape::default().with_fast_elections(), "consul").await;
     let [one, two] = [0, 1].map(|index| ConsulClient::new(&ports.address(index)));
     one.register(json!({"name": "job", "check": {"ttl": "1h", "status": "passing"}})).await;
     let id = two.session(json!({"checks": ["service:job"], "lockdelay": "0s"})).await;
@@ -21,6 +21,18 @@ async fn locks_go_with_their_sessions() {
     until("the lock is let go of", async || two.get("kv/leader").await[0]["Session"].is_null()).await;
     assert_eq!(one.get("session/list").await, json!([]));
     one.0.send_with("GET kv/leader", &[("host", "evil.example")], "").await.expect(403);
+
+    let leader = cluster.leader(1).await;
+    let behind = leader % 3 + 1;
+    let [writer, reader] = [leader, behind].map(|id| ConsulClient::new(&ports.address(id as u16 - 1)).0);
+    let read = async || reader.first_answer("GET kv/leader?raw", "").await.expect(200).text();
+    cluster.node(behind).signal("STOP");
+    writer.first_answer("PUT kv/leader", "another").await.expect(200);
+    cluster.node(behind).signal("CONT");
+    assert_eq!(read().await, "another");
+    cluster.kill_all().await;
+    cluster.start_all().await;
+    assert_eq!(read().await, "another");
 }
 
 /// One node with the Consul endpoint.

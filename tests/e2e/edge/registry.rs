@@ -110,7 +110,8 @@ async fn a_program_is_found_while_it_runs() {
     assert_eq!((code, names().await.len()), (Some(7), 0));
 }
 
-/// dig finds instances by service, tag and port, over UDP and TCP, and gets a negative answer for unknown names.
+/// dig finds instances by service, tag and port, over UDP and TCP, and gets a negative answer for unknown names. A node that
+/// has missed a registration lists it at once, and the registration outlasts the death of all nodes.
 #[tokio::test(flavor = "multi_thread")]
 async fn dig_finds_programs() {
     let (mut cluster, ports) = start_with_service(Shape::default().with_fast_elections(), "dns").await;
@@ -142,6 +143,23 @@ async fn dig_finds_programs() {
         let output = dig(question).await.join("\n");
         assert!(output.contains(&format!("status: {status}")) && output.contains("ANSWER: 0"), "{output}");
     }
+    a_registration_is_visible_and_durable(&mut cluster).await;
+}
+
+async fn a_registration_is_visible_and_durable(cluster: &mut Cluster) {
+    let leader = cluster.leader(1).await;
+    let behind = leader % 3 + 1;
+    let [writer, reader] = [leader, behind].map(|id| cluster.api(id).below("/v1/registry/"));
+    let list = async || reader.first_answer("GET db", "").await.expect(200).json();
+    let registration = json!({"address": "127.0.0.1", "port": 5432, "ttl_ms": 600_000});
+    cluster.node(behind).signal("STOP");
+    let registered = writer.first_answer("PUT db/main", registration).await;
+    assert!(registered.is_success(), "{registered:?}");
+    cluster.node(behind).signal("CONT");
+    assert_eq!(list().await[0]["instance"], "main");
+    cluster.kill_all().await;
+    cluster.start_all().await;
+    assert_eq!(list().await[0]["instance"], "main");
 }
 
 /// Nodes run health checks, and take over the checks of a dead node.

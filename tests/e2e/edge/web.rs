@@ -5,11 +5,11 @@ use std::fs;
 use std::time::{Duration, UNIX_EPOCH};
 use tests::{Cluster, Shape};
 
-/// All nodes switch to a site's new version at once and never mix files of two versions. Rollback is one command, and an
-/// invalid rule disables only that rule.
+/// A node that shows one file of a site's new version shows the other too. Rollback is one command, an invalid rule disables only
+/// that rule, and a version outlasts the death of all nodes right after its publication.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_site_is_published_as_a_whole() {
-    let (cluster, ports) = start_with_service(Shape::default().with_fast_elections(), "web").await;
+    let (mut cluster, ports) = start_with_service(Shape::default().with_fast_elections(), "web").await;
     let (site, web) = (ScratchDir::new(), cluster.cli().subcommand("web"));
     let publish = format!("publish {} --host 127.0.0.1", site.path(""));
     let shows =
@@ -34,7 +34,11 @@ async fn a_site_is_published_as_a_whole() {
     site.write("_redirects", "/a\n/b /index.html 200\n");
     let output = web.expect(0, &publish).await.all_text();
     assert!(output.contains("warning: _redirects, line 1: skipped"), "{output}");
-    until("the other rule applies", async || shows(1, "/b").await.1 == "two").await;
+    cluster.kill_all().await;
+    cluster.start_all().await;
+    until("the other rule applies", async || Api::new(&ports.address(0)).page("/b").await == "two").await;
+    let stored = Api::new(&ports.address(0)).first_answer("GET /long.txt", "").await;
+    assert_eq!(stored.status_and_text(), (200, format!("two{long}")));
     assert_eq!(shows(1, "/none").await.0, 404);
 }
 

@@ -41,13 +41,22 @@ async fn a_crash_under_load_leaves_one_revision() {
 }
 
 /// 14370: a single node keeps a write that it acknowledged just before its crash. Only the simulator can also lose unsynced data.
+/// A guarded write that its client sends again after the crash has no second effect.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_node_keeps_its_last_write() {
     let (mut etcd, node) = EtcdCluster::start_one().await;
     for round in 0..rounds(20, 3) {
+        let guarded = json!({
+            "compare": [{"key": "once", "target": "VERSION", "result": "EQUAL", "version": round}],
+            "success": [{"request_put": {"key": "once"}}],
+        });
+        assert_eq!(node.call("kv/txn", guarded.clone()).await["succeeded"], true);
         let written = node.put("k", &format!("v{round}")).await;
         etcd.kill_and_restart_all().await;
-        assert_eq!(node.read_all().await["kvs"][0]["mod_revision"], written);
+        assert_ne!(node.retry("kv/txn", guarded).await["succeeded"], true);
+        let keys = node.read_all().await["kvs"].take();
+        assert_eq!(keys[0]["mod_revision"], written);
+        assert_eq!(keys[1]["version"], round + 1);
     }
 }
 

@@ -88,6 +88,8 @@ async fn jobs_and_sites_use_files() {
     let job = json!({"map": "lines", "input": ["files://data/changing"], "output": "files://data/never"});
     fixture.call("PUT /v1/mapreduce/jobs/pinned", &job.to_string()).await;
     fixture.put("changing", "new\n").await;
+    // A repeated submission has no effect. If it replaced the job, that would read the new input and succeed.
+    fixture.call("PUT /v1/mapreduce/jobs/pinned", &job.to_string()).await;
     let topics = TopicJobs::connect(&fixture).await;
     topics.submit_and_change_input(&fixture).await;
     let worker = fixture.spawn_worker();

@@ -71,10 +71,11 @@ async fn the_list_of_jobs_reads_a_bounded_number_of_tasks() {
 }
 
 /// A killed worker loses its task to another, which runs it once. So does a paused worker, whose report after it resumes has
-/// no effect.
+/// no effect. Nor has a repeated submission. Results and waiting tasks outlast the death of all nodes.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_workers_task_is_done_once() {
-    let site = JobCluster::start(three_nodes()).await;
+    let mut site = JobCluster::start(three_nodes()).await;
+    let mut finished = Vec::new();
     for (job, word) in [("killed", "KILL"), ("asleep", "STOP")] {
         let (began, go) = (site.folder.join(&format!("{job}-began")), site.folder.join(&format!("{job}-go")));
         let (began_at, go_at) = (began.display(), go.display());
@@ -98,8 +99,19 @@ async fn a_lost_workers_task_is_done_once() {
             site.hand_in(job, "next", "true", json!({})).await;
             site.at(job, "next", "done").await;
         }
+        site.hand_in(job, "only", &script, json!({})).await;
         assert_eq!(site.at(job, "only", "done").await, task);
         assert_eq!(site.log(job, "only").await, ["done by 2"]);
+        finished.push((job, task));
+    }
+
+    // The workers are gone.
+    site.hand_in("later", "only", "true", json!({})).await;
+    site.cluster.kill_all().await;
+    site.cluster.start_all().await;
+    site.at("later", "only", "waiting").await;
+    for (job, task) in finished {
+        assert_eq!(site.at(job, "only", "done").await, task);
     }
 }
 

@@ -211,6 +211,8 @@ async fn nothing_is_lost_in_silence() {
     let metrics = node.secured.api(1).get("/metrics").await;
     assert_eq!(metrics.sample("flotilla_request_memory_bytes{account=\"bus subscriptions\"}"), 0);
 
+    a_stalled_subscriber_learns_its_loss(&node).await;
+
     // Clients that announce more than the node has, and then stall, are refused or disconnected.
     let mut stalled = Vec::new();
     for _ in 0..8 {
@@ -246,6 +248,43 @@ async fn long_messages_arrive_whole(node: &PubsubTestNode) {
     node.secured.api(1).call("DELETE /v1/tokens/read", "").await;
     assert_eq!(in_time(events.next_message_or_loss()).await, Ok(MessageOrLoss::Interrupted));
     assert_eq!(events.interruptions(), 1);
+}
+
+/// The count in `LOST` is exactly the gap between the messages around it.
+async fn a_stalled_subscriber_learns_its_loss(node: &PubsubTestNode) {
+    // 48 MB exceed the subscription's queue and the sockets' buffers. A stall within a longer message would end the connection.
+    const MESSAGES: u64 = 12_000;
+    const PIPELINE: u64 = 100;
+    let (admin, padding) = (&node.secured.admin, "x".repeat(4_000));
+    let (mut subscriber, mut publisher) = (node.lines(admin).await, node.redis(admin).await);
+    assert_eq!(subscriber.ask("SUB flood").await, "OK");
+    for first in (0..MESSAGES).step_by(PIPELINE as usize) {
+        for number in first..first + PIPELINE {
+            publisher
+                .send(&format!("*3\r\n$7\r\nPUBLISH\r\n$5\r\nflood\r\n$4005\r\n{number:05}{padding}"))
+                .await;
+        }
+        for _ in 0..PIPELINE {
+            assert_eq!(publisher.reply().await, ":1");
+        }
+    }
+    let (mut received, mut lost) = (0, 0);
+    loop {
+        let line = subscriber.line().await;
+        if let Some(count) = line.strip_prefix("LOST flood ") {
+            lost += count.parse::<u64>().expect("a count");
+            continue;
+        }
+        assert!(
+            line == format!("MSG flood {:05}{padding}", received + lost),
+            "{line:.20} after {received} and {lost} lost"
+        );
+        if lost > 0 {
+            return;
+        }
+        received += 1;
+        assert!(received < MESSAGES, "the node has queued all messages");
+    }
 }
 
 async fn a_member_resumes_more_than_a_page(node: &PubsubTestNode) {

@@ -21,7 +21,8 @@ fn is_refused(run: &Run, code: &str) -> bool {
 }
 
 /// A cluster reads its first token from a file. Its holder creates and revokes other tokens, with immediate effect on all
-/// nodes; a revoked token stays revoked whatever the file contains. The audit log names the caller.
+/// nodes; a revoked token stays revoked whatever the file contains. The audit log names the caller. A creation with an
+/// idempotency key takes effect once.
 #[tokio::test(flavor = "multi_thread")]
 async fn tokens_are_created_revoked_and_audited() {
     let mut secured = SecuredCluster::start(Shape::default()).await;
@@ -50,6 +51,18 @@ async fn tokens_are_created_revoked_and_audited() {
     .await;
     let is_logged = secured.cluster.nodes().iter().any(|node| node.log().contains(&app_token[10..]));
     assert!(!audit.contains(app_token) && !is_logged);
+
+    // A retry gets the first secret at any node, and does not bring a revoked token back.
+    let create = async |id: u64| {
+        let (key, description) = ([("idempotency-key", "k")], json!({"name": "retried", "role": "read"}));
+        secured.api(id).send_with("POST /v1/tokens", &key, description).await.json()
+    };
+    let created = create(1).await;
+    assert!(created["token"].is_string(), "{created}");
+    assert_eq!(create(2).await, created);
+    as_first.expect(0, "token revoke retried").await;
+    assert_eq!(create(3).await, created);
+    as_first.expect(3, "token show retried").await;
 
     let second_token = as_first.text("token create second --role admin").await;
     let as_second = secured.cli_as(&second_token);

@@ -19,13 +19,15 @@ use uploader::{BUCKET, Endpoint, History, POOL_BYTES, Protocol, Uploader, Worklo
 const NODES: u64 = 5;
 const CLIENTS: u64 = 20;
 
-/// The faults go on until each protocol has this many acknowledged uploads, so a slow machine tests as much as a fast one.
+/// The faults go on until each protocol has this many acknowledged uploads, and as many files were read back in all, so a slow machine
+/// tests as much as a fast one.
 const ACKNOWLEDGED_MIN: usize = 30;
 
 /// The uploads of each protocol that must succeed before the next fault, so that it hits a cluster at work.
 const PROGRESS: usize = 5;
 
-/// Every acknowledged file reads back byte for byte, even with one more node down, and every other file is absent or whole.
+/// Every acknowledged file reads back byte for byte: at a random node right after its upload, and at the end with one more node down.
+/// Every other file is absent or whole.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_acknowledged_file_is_lost() {
     let mut dice = Dice::roll("no_acknowledged_file_is_lost");
@@ -35,6 +37,7 @@ async fn no_acknowledged_file_is_lost() {
         endpoints,
         pool: dice.bytes(POOL_BYTES).into(),
         acknowledged: Protocol::ALL.map(|_| AtomicUsize::new(0)),
+        read_back: AtomicUsize::new(0),
         is_over: AtomicBool::new(false),
     });
     let start_client = |id| common::task::spawn(Uploader::new(id, dice.draw(), workload.clone()).run());
@@ -42,7 +45,9 @@ async fn no_acknowledged_file_is_lost() {
 
     let end = Instant::now() + duration;
     let acknowledged = || workload.acknowledged.each_ref().map(|count| count.load(Ordering::Relaxed));
-    while Instant::now() < end || acknowledged().iter().any(|count| *count < ACKNOWLEDGED_MIN) {
+    let lowest_count =
+        || acknowledged().into_iter().fold(workload.read_back.load(Ordering::Relaxed), usize::min);
+    while Instant::now() < end || lowest_count() < ACKNOWLEDGED_MIN {
         for fault in Fault::ALL {
             let before = acknowledged();
             let has_progressed =
@@ -92,22 +97,7 @@ async fn start_cluster() -> (Cluster, ProxiedPeerNetwork, Vec<Endpoint>) {
     (cluster, network, endpoints)
 }
 
-/// The file has the bytes of its last acknowledged upload, or of one whose outcome is unknown.
 async fn check(endpoint: &Endpoint, key: &str, history: &History, workload: &Workload) {
-    let stored = eventually(&format!("{key} can be read"), || async {
-        let response = http().get(format!("{}/{BUCKET}/{key}", endpoint.s3)).send().await.ok()?;
-        match response.status().as_u16() {
-            200 => response.bytes().await.ok().map(Some),
-            404 => Some(None),
-            _ => None,
-        }
-    })
-    .await;
-    let Some(stored) = stored else {
-        assert!(history.acknowledged.is_none(), "{key} was acknowledged and is gone: {history:?}");
-        return;
-    };
-    let mut allowed = history.acknowledged.iter().chain(&history.unacknowledged);
-    let is_allowed = allowed.any(|range| workload.pool[range.clone()] == stored);
-    assert!(is_allowed, "{key} has {} bytes that match none of {history:?}", stored.len());
+    let stored = eventually(&format!("{key} can be read"), || endpoint.download(key)).await;
+    history.assert_allows(key, stored, &workload.pool);
 }

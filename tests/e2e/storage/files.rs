@@ -25,6 +25,7 @@ async fn files_are_written_and_read_at_any_node() {
     tokio::join!(
         curl_writes_and_resumes(&one, &two, cluster.cluster.directory(), &data),
         conditions_hold(&one, &two),
+        a_keyed_put_takes_effect_once(&one, &two, &data[..100_000]),
         refused_writes_leave_nothing(&one),
         listings_page(&one, &two),
         parallel_writers_meet(&one, &two, &data),
@@ -101,6 +102,17 @@ async fn conditions_hold(one: &FilesApiClient, two: &FilesApiClient) {
     one.send("DELETE /conditions/a.html", &[], "").await.expect(204);
     one.send("DELETE /conditions/a.html", &[], "").await.expect(404);
     one.send("DELETE /conditions", &[], "").await.expect(204);
+}
+
+/// A retry at another node gets the first reply, and does not replace what was written in between.
+async fn a_keyed_put_takes_effect_once(one: &FilesApiClient, two: &FilesApiClient, data: &[u8]) {
+    let (put, key) = ("PUT /retries/a", [("idempotency-key", "k")]);
+    let first = one.send(put, &key, data).await.expect(201);
+    one.send(put, &[], "later").await.expect(200);
+    let retried = two.send(put, &key, data).await.expect(201);
+    assert_eq!((retried.header("etag"), &retried.body), (first.header("etag"), &first.body));
+    two.send(put, &key, "other").await.expect(422);
+    two.assert_stored("/retries/a", b"later").await;
 }
 
 /// It replaces nothing, even with uploads that began while the name was free.

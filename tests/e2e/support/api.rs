@@ -92,6 +92,13 @@ impl Api {
         })
         .await
     }
+
+    /// The first response that is no server error, from a node that may be starting or waking up. Unlike a wait for the expected
+    /// response, this does not hide a stale one.
+    pub async fn first_answer(&self, line: &str, body: impl Payload + Clone) -> Reply {
+        let is_answer = |reply: &Reply| reply.status < 500 && reply.status != 429;
+        eventually(line, async || self.try_send(line, body.clone()).await.filter(is_answer)).await
+    }
 }
 
 /// The body of a request.

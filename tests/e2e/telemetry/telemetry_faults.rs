@@ -1,4 +1,5 @@
 //! Three nodes are killed, paused and partitioned while many senders store log lines through RELP and HTTP, and others store samples.
+//! A few more append to a topic over HTTP, which saves topics a cluster of their own.
 //!
 //! `FLOTILLA_TEST_FAULT_SECONDS` adds rounds with longer faults. `telemetry_faults/floods.rs` tests senders that exceed their limits.
 
@@ -6,6 +7,7 @@
 
 mod floods;
 mod lines;
+mod records;
 mod samples;
 mod workload;
 
@@ -13,6 +15,7 @@ use crate::support::{NodeExt, ShapeExt};
 use client::Client;
 use common::btree::CollectBTree;
 use lines::{Follower, LineSender, assert_same_lines, export_lines};
+use records::RecordAppender;
 use samples::SampleWriter;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,15 +25,17 @@ use tokio::time::{Instant, sleep};
 use workload::{Endpoint, Workload};
 
 const NODES: u64 = 3;
+const APPENDERS: usize = 3;
 
-/// Every acknowledged line and sample is stored once. Each sender's lines keep their order, and all nodes and a follower that hops
-/// between them show one order.
+/// Every acknowledged line, sample and record is stored once. Each sender's lines and records keep their order, and all nodes and a
+/// follower that hops between them show one order of the lines.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_acknowledged_line_or_sample_is_lost() {
     let mut dice = Dice::roll("no_acknowledged_line_or_sample_is_lost");
     let (mut cluster, network, endpoints) = start_cluster().await;
     let (line_senders, sample_writers) = rounds((50, 10), (16, 3));
-    let workload = Arc::new(Workload::new(endpoints, line_senders + sample_writers));
+    let workload = Arc::new(Workload::new(endpoints, line_senders + sample_writers + APPENDERS));
+    records::create_topic(&cluster.nodes()[0]).await;
     let follower = Follower::start(workload.clone(), dice.draw()).await;
     let first_ms = samples::first_time_ms(&cluster.nodes()[0]).await;
     let senders = Vec::from_iter(
@@ -44,12 +49,18 @@ async fn no_acknowledged_line_or_sample_is_lost() {
             SampleWriter { id, first_ms },
         ))
     }));
+    let appenders = Vec::from_iter((0..APPENDERS).map(|id| {
+        let index = line_senders + sample_writers + id;
+        common::task::spawn(workload.clone().run(index, dice.draw(), RecordAppender { id }))
+    }));
 
     inject_faults(&mut cluster, &network, &workload, &mut dice).await;
 
     workload.stop();
-    let (mut line_counts, mut sample_counts) = (Vec::new(), Vec::new());
-    for (tasks, counts) in [(senders, &mut line_counts), (writers, &mut sample_counts)] {
+    let (mut line_counts, mut sample_counts, mut record_counts) = (Vec::new(), Vec::new(), Vec::new());
+    for (tasks, counts) in
+        [(senders, &mut line_counts), (writers, &mut sample_counts), (appenders, &mut record_counts)]
+    {
         for task in tasks {
             counts.push(task.await.expect("the sender got only valid responses"));
         }
@@ -65,6 +76,7 @@ async fn no_acknowledged_line_or_sample_is_lost() {
     cluster.node(victim).kill().await;
     for node in cluster.nodes().iter().filter(|node| node.is_running()) {
         assert_same_lines(&format!("n{}", node.id()), &export_lines(node).await, &stored);
+        lines::assert_complete_and_ordered(&records::read_topic(node).await, &record_counts);
         for (id, count) in sample_counts.iter().enumerate() {
             SampleWriter { id, first_ms }.assert_stored(node, *count).await;
         }

@@ -2,7 +2,7 @@
 
 use super::cluster::ZooKeeperCluster;
 use crate::support::zookeeper::*;
-use crate::support::{ClusterExt, in_time, until};
+use crate::support::{ClusterExt, in_time, until, until_some};
 use bytes::BytesMut;
 use std::time::Duration;
 use tests::Shape;
@@ -10,14 +10,17 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 use zookeeper_wire::Request;
-use zookeeper_wire::create_mode::EPHEMERAL;
+use zookeeper_wire::create_mode::{EPHEMERAL, PERSISTENT};
 
-/// A session survives an outage of all nodes that is longer than its timeout.
+/// A session survives an outage of all nodes that is longer than its timeout. A write with an expected version that is sent
+/// again afterwards, to another node, has no second effect.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_outage_ends_no_session() {
     let mut nodes = ZooKeeperCluster::start(Shape::default().with_fast_elections()).await;
     let mut client = ZooKeeperConnection::connect(nodes.address(1), &new_session(8_000)).await;
     client.succeed(create("/e", "", EPHEMERAL)).await;
+    client.succeed(create("/once", "", PERSISTENT)).await;
+    client.succeed(set("/once", "v", 0)).await;
     nodes.cluster.kill_all().await;
     sleep(Duration::from_secs(11)).await;
     let (address, resumption) = (nodes.address(2).to_owned(), client.resumption(0));
@@ -28,6 +31,8 @@ async fn an_outage_ends_no_session() {
     });
     assert_eq!(resumed.session.timeout_ms, 8_000);
     resumed.send(&Request::CloseSession {});
+    let resend = async || nodes.open(3).await.call(&set("/once", "v", 0)).await.ok();
+    assert_eq!(until_some("the write is answered", resend).await.result.err(), Some(BAD_VERSION));
 }
 
 /// It also survives a loss of quorum during which all clocks run on.

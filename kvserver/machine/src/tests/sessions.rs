@@ -244,6 +244,28 @@ fn named_requests_leave_room() {
     assert_eq!(rig.machine.usage().named_sessions, 2);
 }
 
+/// An idempotency key lasts an hour, and at the limit ten minutes. The manual promises these times, so they are written out.
+#[test]
+fn a_name_lasts_an_hour_or_ten_minutes() {
+    const MINUTE_MS: u64 = 60_000;
+    for (idle_ms, is_remembered) in [(60 * MINUTE_MS, true), (61 * MINUTE_MS, false)] {
+        let mut rig = MachineHarness::new();
+        let first = ask(&mut rig, 1);
+        rig.time_ms += idle_ms;
+        rig.write(put(b"other", b""));
+        assert_eq!(written(&ask(&mut rig, 1)).0, written(&first).0 + u64::from(!is_remembered));
+    }
+
+    let mut rig = with_few_places();
+    (1..=2).for_each(|number| drop(ask(&mut rig, number)));
+    rig.time_ms += 10 * MINUTE_MS - 1000;
+    assert_full(&ask(&mut rig, 3));
+    assert_eq!(present(&rig).0, [1, 2]);
+    rig.time_ms += MINUTE_MS;
+    written(&ask(&mut rig, 3));
+    assert_eq!(present(&rig).0, [2, 3]);
+}
+
 /// Unnamed sessions do not count against the named limit: they block a named request only at the overall limit.
 #[test]
 fn others_leave_room_for_names() {

@@ -9,6 +9,7 @@ use bytes::Buf;
 use std::collections::BTreeMap;
 use std::fs;
 use std::process::Stdio;
+use tests::Node;
 use tokio::net::TcpListener;
 
 /// Prints its variables and how many sockets it holds. After SIGTERM it runs until its input ends.
@@ -16,7 +17,7 @@ const PROGRAM: &str = "trap 'echo stopping; read _; exit 5' TERM
     sleep 600 & env; echo SOCKETS=$(ls -l /proc/$$/fd | grep -c socket:); echo started; wait";
 
 /// A program reaches every service with its variables alone, and nobody does without them. The relay outlasts a silent node,
-/// a restart of all nodes with another authority, and the program's shutdown.
+/// a restart of all nodes with another authority, and the program's shutdown. It repeats no request that the silent node has got.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_reaches_the_cluster_through_the_relay() {
     let (mut cluster, admin) = start_secure_cluster().await;
@@ -60,7 +61,10 @@ async fn a_program_reaches_the_cluster_through_the_relay() {
     // A broker's own port would require TLS.
     let mut coordinator = RawClient::authenticate(&address, token).await.unwrap();
     cluster.node(node as u64).signal("STOP");
-    assert_eq!(coordinator.next_frame().await, None);
+    until("the node is frozen", async || is_frozen(&cluster.nodes()[node as usize - 1])).await;
+    // The node never wakes up, so only a repetition at another node could store this record.
+    let unanswered = produce_request("shop.orders", -1, 10_000, &batch(b"unanswered", 1, 1));
+    assert_eq!(coordinator.try_call(0, 3, unanswered).await, None);
     until_some("another broker stands in", async || {
         let request = produce_request("shop.orders", -1, 10_000, &batch(b"v", 1, 1));
         let response = RawClient::authenticate(&address, token).await.ok()?.try_call(0, 3, request).await?;
@@ -80,6 +84,8 @@ async fn a_program_reaches_the_cluster_through_the_relay() {
     (1..=3).for_each(|id| cluster.node(id).start());
     admin.run("ready --timeout 60s").await.expect(0, &[]);
     until("the relay trusts the new authority", can_upload).await;
+    let records = admin.run("topic consume shop.orders").await.expect(0, &[]).text();
+    assert!(!records.is_empty() && records.lines().all(|value| value == "v"), "{records}");
     admin.run(&format!("registry delete shop 127.0.0.1:{port} --force")).await;
     until("the registration is renewed", is_registered).await;
 
@@ -90,4 +96,11 @@ async fn a_program_reaches_the_cluster_through_the_relay() {
     redis.call_until(&format!("AUTH {token}"), "+OK").await;
     drop((redis, run.stdin.take()));
     assert_eq!(run.exit_code().await, Some(5));
+}
+
+/// A process's threads run on for a moment after SIGSTOP is sent.
+fn is_frozen(node: &Node) -> bool {
+    let mut threads = fs::read_dir(format!("/proc/{}/task", node.process_id())).unwrap().flatten();
+    threads
+        .all(|thread| fs::read_to_string(thread.path().join("stat")).is_ok_and(|stat| stat.contains(") T ")))
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tests::{Dice, http};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 pub(super) const BUCKET: &str = "faults";
 
@@ -25,6 +25,9 @@ const PART_BYTES: usize = 5 << 20;
 const ATTEMPTS: usize = 4;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A client that reads its file back gives up on a paused node early, and goes on uploading.
+const READ_BACK_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Protocol {
@@ -44,12 +47,26 @@ pub(super) struct Endpoint {
     pub(super) s3: String,
 }
 
+impl Endpoint {
+    /// The file's bytes if it exists; `None` if the node cannot tell.
+    pub(super) async fn download(&self, key: &str) -> Option<Option<Bytes>> {
+        let reply = Reply::try_fetch(http().get(format!("{}/{BUCKET}/{key}", self.s3))).await.ok()?;
+        match reply.status {
+            200 => Some(Some(reply.body)),
+            404 => Some(None),
+            _ => None,
+        }
+    }
+}
+
 /// What all clients share.
 pub(super) struct Workload {
     pub(super) endpoints: Vec<Endpoint>,
     pub(super) pool: Bytes,
     /// By protocol.
     pub(super) acknowledged: [AtomicUsize; 3],
+    /// The files that were read right after their acknowledgement.
+    pub(super) read_back: AtomicUsize,
     pub(super) is_over: AtomicBool,
 }
 
@@ -60,6 +77,19 @@ pub(super) struct History {
     pub(super) acknowledged: Option<Range<usize>>,
     /// Those with a request that failed. A paused node may execute such a request at any later time.
     pub(super) unacknowledged: Vec<Range<usize>>,
+}
+
+impl History {
+    /// The file has the bytes of its last acknowledged upload, or of one whose outcome is unknown.
+    pub(super) fn assert_allows(&self, key: &str, stored: Option<Bytes>, pool: &[u8]) {
+        let Some(stored) = stored else {
+            assert!(self.acknowledged.is_none(), "{key} was acknowledged and is gone: {self:?}");
+            return;
+        };
+        let mut allowed = self.acknowledged.iter().chain(&self.unacknowledged);
+        let is_allowed = allowed.any(|range| pool[range.clone()] == stored);
+        assert!(is_allowed, "{key} has {} bytes that match none of {self:?}", stored.len());
+    }
 }
 
 pub(super) struct Uploader {
@@ -89,17 +119,28 @@ impl Uploader {
                 Protocol::Multipart => self.multipart(&key, data).await,
                 Protocol::Tus => self.tus(&key, data).await,
             };
-            let history = files.entry(key).or_default();
+            let history = files.entry(key.clone()).or_default();
             if std::mem::take(&mut self.has_failed) {
                 history.unacknowledged.push(range.clone());
             }
             if outcome.is_some() {
                 history.acknowledged = Some(range);
                 self.workload.acknowledged[protocol as usize].fetch_add(1, Ordering::Relaxed);
+                self.read_back(&key, history).await;
             }
             sleep(Duration::from_millis(self.dice.within(0..400))).await;
         }
         files
+    }
+
+    /// Any node that answers must show the upload that was just acknowledged, even one that is cut off or has just woken up.
+    async fn read_back(&mut self, key: &str, history: &History) {
+        let endpoints = &self.workload.endpoints;
+        let endpoint = &endpoints[self.dice.within(0..endpoints.len() as u64) as usize];
+        if let Ok(Some(stored)) = timeout(READ_BACK_TIMEOUT, endpoint.download(key)).await {
+            history.assert_allows(key, stored, &self.workload.pool);
+            self.workload.read_back.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     /// Inline files, files of one chunk, and from one client of each protocol some of two chunks and two parts.

@@ -14,11 +14,11 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 const RELP_OFFERS: &str = "relp_version=0\ncommands=syslog";
-const LOKI_FIRST_TIME_NS: u64 = 1_700_000_000_000_000_000;
+const FIRST_TIME_NS: u64 = 1_700_000_000_000_000_000;
 const POLL_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Half of the senders use RELP, and the others Loki's API or JSON lines.
+/// Half of the senders use RELP, and the others Loki's API, JSON lines or OTLP.
 pub(crate) struct LineSender {
     id: usize,
     /// Only a connection without open commands is kept here.
@@ -50,10 +50,10 @@ impl Sender for LineSender {
 
     async fn send(&mut self, http: &reqwest::Client, node: &Endpoint, numbers: Range<u64>) -> Option<()> {
         let id = self.id;
-        let (path, body) = match id % 4 {
+        let (path, body) = match id % 6 {
             0 => {
-                let values = numbers
-                    .map(|number| [(LOKI_FIRST_TIME_NS + number).to_string(), format!("({id} {number})")]);
+                let values =
+                    numbers.map(|number| [(FIRST_TIME_NS + number).to_string(), format!("({id} {number})")]);
                 let stream =
                     json!({"stream": {"host": format!("host{id}")}, "values": Vec::from_iter(values)});
                 ("/loki/api/v1/push", json!({"streams": [stream]}).to_string())
@@ -64,6 +64,13 @@ impl Sender for LineSender {
                     .map(|number| format!("{}\n", json!({"seq": number, "msg": format!("({id} {number})")})))
                     .collect(),
             ),
+            2 => {
+                let records = Value::from_iter(numbers.map(|number| {
+                    let time = (FIRST_TIME_NS + number).to_string();
+                    json!({"timeUnixNano": time, "body": {"stringValue": format!("({id} {number})")}})
+                }));
+                ("", json!({"resourceLogs": [{"scopeLogs": [{"logRecords": records}]}]}).to_string())
+            }
             _ => return self.send_relp(&node.syslog, numbers).await,
         };
         let request = http
