@@ -7,6 +7,7 @@ use crate::output::OutputFolder;
 use crate::phases::{self, RunDriver};
 use crate::report::{EXIT_UNDECIDED, RunReport};
 use crate::router::{Router, STORM_ADVICE};
+use crate::scenario::ScenarioJournal;
 use crate::services::Services;
 use crate::settings::RunSettings;
 use crate::workload::WorkloadDefinition;
@@ -136,10 +137,12 @@ async fn test(args: &TestArgs, settings: &RunSettings) -> Result<RunReport, Fail
     let mut router = Router::start(settings, network, clients, Services::new(seed), &folder)?;
     announce(name, settings, seed, step.is_none());
     let mut driver = RunDriver::new(settings, seed, &mut router, workload.as_mut());
-    let mut stages = Vec::new();
+    let mut journal = ScenarioJournal::default();
     let run = async {
         match step.zip(directories.as_ref()) {
-            Some((step, directories)) => scenario::run(step, &mut driver, directories, &mut stages).await,
+            Some((step, directories)) => {
+                scenario::run(step, &args.matches, &mut driver, directories, &mut journal).await
+            }
             None => driver.run().await,
         }
     };
@@ -148,7 +151,8 @@ async fn test(args: &TestArgs, settings: &RunSettings) -> Result<RunReport, Fail
         signal = signals.recv() => Err(signal),
     };
     let history = driver.into_history();
-    let mut notes = router.stop().await;
+    let ScenarioJournal { stages, mut notes } = journal;
+    notes.extend(router.stop().await);
     let early_verdict = ending.map_err(|signal| {
         Failure::Interrupted(
             signal,

@@ -21,6 +21,12 @@ impl DataDirectories {
         self.0.path().join(node_id(node))
     }
 
+    /// Deletes a node's files.
+    pub fn clear(&self, node: usize) -> io::Result<()> {
+        fs::remove_dir_all(self.path(node))?;
+        fs::create_dir(self.path(node))
+    }
+
     /// The length of a node's files. The node keeps running, so a file that vanishes meanwhile is no error.
     pub fn stored_bytes(&self, node: usize) -> u64 {
         let (mut paths, mut bytes) = (vec![self.path(node)], 0_u64);

@@ -15,6 +15,7 @@
 //! ```
 //!
 //! In the `raft-*` workloads a *scenario* takes the schedule's place: it cuts off whichever node leads, and restarts nodes.
+//! A *directed* scenario also holds back, releases and replays single messages, until the order of events tests one rule of Raft.
 //!
 //! Only `process`, `router`, `phases`, `scenario`, `data_directories` and `output` wait or do I/O.
 //!
@@ -39,6 +40,7 @@ mod phases;
 mod process;
 mod program;
 mod protocol;
+mod recording;
 mod report;
 mod router;
 mod scenario;

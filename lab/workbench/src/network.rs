@@ -92,11 +92,15 @@ impl Network {
     pub fn admit(&mut self, link: Link, time: Option<Duration>) -> bool {
         let (Some((from, to)), Some(time)) = (link.between_nodes(), time) else { return true };
         let next = self.partitions.get(self.partitions.partition_point(|it| it.until <= time));
-        let is_cut = next.is_some_and(|it| it.from <= time && it.separates(from, to))
-            || self.isolated.contains(&from)
-            || self.isolated.contains(&to);
+        let is_cut =
+            next.is_some_and(|it| it.from <= time && it.separates(from, to)) || self.isolates(from, to);
         self.counts.cut_off += u64::from(is_cut);
         !is_cut
+    }
+
+    /// Whether a scenario has cut off one of these nodes.
+    pub fn isolates(&self, from: usize, to: usize) -> bool {
+        self.isolated.contains(&from) || self.isolated.contains(&to)
     }
 
     fn delay(&self, quantile: f64) -> Duration {

@@ -52,24 +52,28 @@ impl<'r> RunDriver<'r> {
     pub async fn run(&mut self) -> Result<(), Verdict> {
         self.initialize(None).await?;
         if let Some(request) = self.workload.setup() {
-            self.set_up(|_| request.clone()).await?;
+            (0..self.settings.nodes).try_for_each(|node| self.send_setup(node, request.clone()))?;
+            self.await_setup(Duration::MAX).await?;
         }
         self.router.end_setup();
         self.send_requests().await?;
         self.read_until_converged().await
     }
 
-    /// Sends each node `init`.
+    /// Sends each node `init`, and waits for them.
     pub async fn initialize(&mut self, directories: Option<&DataDirectories>) -> Result<(), Violation> {
+        (0..self.settings.nodes).try_for_each(|node| self.send_init(node, directories))?;
+        self.await_setup(Duration::MAX).await
+    }
+
+    /// [`Self::await_setup`] must follow.
+    pub fn send_init(&mut self, node: usize, directories: Option<&DataDirectories>) -> Result<(), Violation> {
         let ids: Vec<String> = (0..self.settings.nodes).map(node_id).collect();
-        self.set_up(|node| {
-            let mut init = json!({"type": "init", "node_id": ids[node], "node_ids": ids});
-            if let Some(directories) = directories {
-                init["data_dir"] = json!(directories.path(node).to_string_lossy());
-            }
-            init
-        })
-        .await
+        let mut init = json!({"type": "init", "node_id": ids[node], "node_ids": ids});
+        if let Some(directories) = directories {
+            init["data_dir"] = json!(directories.path(node).to_string_lossy());
+        }
+        self.send_setup(node, init)
     }
 
     /// The workload's request with this number.
@@ -92,21 +96,17 @@ impl<'r> RunDriver<'r> {
         self.history.operations.sort_indirect_by_key(|operation| operation.invoked);
     }
 
-    /// Sends each node a request that it must acknowledge.
-    async fn set_up(&mut self, request: impl Fn(usize) -> Value) -> Result<(), Violation> {
-        let (nodes, timeout) = (self.settings.nodes, self.settings.startup_timeout);
-        for node in 0..nodes {
-            let client = self.settings.clients() + nodes + node;
-            self.router.invoke(Invocation {
-                client,
-                node,
-                is_final: false,
-                request: request(node),
-                timeout,
-            })?;
-        }
+    /// Sends a node a request that it must acknowledge.
+    fn send_setup(&mut self, node: usize, request: Value) -> Result<(), Violation> {
+        let (client, timeout) =
+            (self.settings.clients() + self.settings.nodes + node, self.settings.startup_timeout);
+        self.router.invoke(Invocation { client, node, is_final: false, request, timeout })
+    }
+
+    /// Waits until the nodes have acknowledged their setup, or until the time `until`.
+    pub async fn await_setup(&mut self, until: Duration) -> Result<(), Violation> {
         while self.is_waiting() {
-            let Some(operation) = self.router.next_completion(Duration::MAX).await? else { continue };
+            let Some(operation) = self.router.next_completion(until).await? else { break };
             if is_unanswered(&operation) {
                 return Err(self.router.explain_silence(operation.node, operation.kind()).await);
             }

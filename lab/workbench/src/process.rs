@@ -46,6 +46,7 @@ pub(crate) struct NodeProcess {
     child: Child,
     group: ProcessGroupGuard,
     stdin: Option<mpsc::UnboundedSender<Arc<QueuedLine>>>,
+    stdout_task: JoinHandle<()>,
     stderr: Arc<Mutex<StderrRecord>>,
     stderr_task: Option<JoinHandle<()>>,
 }
@@ -92,10 +93,11 @@ impl NodeProcess {
         let group = ProcessGroupGuard::led_by(&child);
         let (stdin, lines) = mpsc::unbounded_channel();
         common::task::spawn(write_stdin(child.stdin.take().expect("stdin is piped"), lines));
-        common::task::spawn(read_stdout(child.stdout.take().expect("stdout is piped"), node, events));
+        let stdout_task =
+            common::task::spawn(read_stdout(child.stdout.take().expect("stdout is piped"), node, events));
         let task =
             common::task::spawn(read_stderr(child.stderr.take().expect("stderr is piped"), stderr.clone()));
-        Ok(Self { child, group, stdin: Some(stdin), stderr, stderr_task: Some(task) })
+        Ok(Self { child, group, stdin: Some(stdin), stdout_task, stderr, stderr_task: Some(task) })
     }
 
     /// Queues a line. A node that has closed its stdin misses it.
@@ -132,6 +134,16 @@ impl NodeProcess {
         {
             task.abort();
         }
+    }
+
+    /// Stops the process without reporting the end of its output, which would count as a crash.
+    pub async fn stop_unreported(&mut self) {
+        self.group.signal(Signal::STOP);
+        self.stdout_task.abort();
+        while !self.stdout_task.is_finished() {
+            tokio::task::yield_now().await;
+        }
+        self.stop().await;
     }
 
     /// The last lines of stderr as the end of an explanation; empty if there are none.

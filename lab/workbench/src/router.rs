@@ -9,6 +9,7 @@ use crate::output::{self, BoundedLog, OutputFolder};
 use crate::process::{LINE_BYTES_MAX, NodeProcess, QueuedLine, StdoutEvent};
 use crate::program;
 use crate::protocol::Message;
+use crate::recording::{MessageRecording, RecordedMessage};
 use crate::services::{SERVICE_IDS, Services};
 use crate::settings::RunSettings;
 use crate::verdict::Violation;
@@ -39,7 +40,11 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Router {
     processes: Vec<NodeProcess>,
     stdout: mpsc::Receiver<(usize, StdoutEvent)>,
+    /// For a node that restarts alone.
+    events: mpsc::Sender<(usize, StdoutEvent)>,
     pub network: Network,
+    /// What nodes have sent each other, while a directed scenario runs.
+    pub recording: MessageRecording,
     pub clients: ClientPool,
     services: Services,
     /// By arrival, and in the order of sending where that is the same.
@@ -81,7 +86,9 @@ impl Router {
         Ok(Self {
             processes,
             stdout,
+            events,
             network,
+            recording: MessageRecording::default(),
             clients,
             services,
             in_transit: BTreeMap::new(),
@@ -183,14 +190,29 @@ impl Router {
     pub async fn restart_all(&mut self, program: &[OsString]) -> io::Result<()> {
         self.kill_all().await;
         // A new channel, or the end of the old output would count as a crash.
-        let (events, stdout) = mpsc::channel(UNROUTED_LINES_MAX);
-        self.stdout = stdout;
+        (self.events, self.stdout) = mpsc::channel(UNROUTED_LINES_MAX);
         self.in_transit.clear();
-        for (node, process) in self.processes.iter_mut().enumerate() {
-            self.held.insert(node, Vec::new());
-            process.restart(node, program, events.clone())?;
-        }
+        (0..self.processes.len()).try_for_each(|node| self.respawn(node, program))
+    }
+
+    /// Kills one node and starts it again; it then needs `init`.
+    pub async fn restart(&mut self, node: usize, program: &[OsString]) -> io::Result<()> {
+        self.processes[node].stop_unreported().await;
+        self.respawn(node, program)
+    }
+
+    /// Delivers a recorded message at once, whatever the network's faults are.
+    pub fn replay(&mut self, message: &RecordedMessage) -> Result<(), Violation> {
+        let link = Link { from: Endpoint::Node(message.from), to: Endpoint::Node(message.to) };
+        self.log(link, MessageFate::Delivered, &message.text);
+        let line = self.reserve(message.text.to_string())?;
+        self.processes[message.to].send(line);
         Ok(())
+    }
+
+    fn respawn(&mut self, node: usize, program: &[OsString]) -> io::Result<()> {
+        self.held.insert(node, Vec::new());
+        self.processes[node].restart(node, program, self.events.clone())
     }
 
     async fn kill_all(&mut self) {
@@ -232,7 +254,11 @@ impl Router {
             );
             return Err(message.violation(&id, "wrong dest", &advice));
         };
-        self.transmit(Link { from: Endpoint::Node(node), to }, message.line)
+        let link = Link { from: Endpoint::Node(node), to };
+        if let Some((from, to)) = link.between_nodes() {
+            self.recording.record(from, to, &message.line, self.network.isolates(from, to));
+        }
+        self.transmit(link, message.line)
     }
 
     fn endpoint(&self, id: &str) -> Option<Endpoint> {
@@ -245,11 +271,21 @@ impl Router {
         }
     }
 
-    fn transmit(&mut self, link: Link, mut text: String) -> Result<(), Violation> {
+    fn transmit(&mut self, link: Link, text: String) -> Result<(), Violation> {
         let delays = self.network.transmit(link, self.run_time());
         if delays.is_empty() {
             self.log(link, MessageFate::Lost, &text);
         }
+        let (line, now) = (self.reserve(text)?, Instant::now());
+        for delay in delays {
+            self.transmissions += 1;
+            self.in_transit.insert((now + delay, self.transmissions), (link, line.clone()));
+        }
+        Ok(())
+    }
+
+    /// Takes the message's share of the budget.
+    fn reserve(&self, mut text: String) -> Result<Arc<QueuedLine>, Violation> {
         let bytes = u32::try_from(text.len() + MESSAGE_BYTES).unwrap_or(u32::MAX);
         let budget = self.budget.clone().try_acquire_many_owned(bytes).map_err(|_| {
             let limit = QUEUED_BYTES_MAX >> 20;
@@ -257,12 +293,7 @@ impl Router {
             Violation::new("message storm", format!("{cause} {STORM_ADVICE}"))
         })?;
         text.push('\n');
-        let (line, now) = (Arc::new(QueuedLine { text, _budget: budget }), Instant::now());
-        for delay in delays {
-            self.transmissions += 1;
-            self.in_transit.insert((now + delay, self.transmissions), (link, line.clone()));
-        }
-        Ok(())
+        Ok(Arc::new(QueuedLine { text, _budget: budget }))
     }
 
     /// Delivers the messages that are due, up to one that completes an operation.

@@ -1,147 +1,118 @@
 //! The scenarios of the `raft-*` workloads. Unlike scheduled faults, they aim at the current leader, and each stage waits for
 //! its condition, so a slow machine makes a run longer but not easier.
 //!
+//! A step begins with its `basic` scenario. Its *directed* scenarios follow, each on a new cluster: they bring about the one order
+//! of events in which a rule of the Raft paper matters. They do only what a network and a crash may do, so that timing can make them
+//! *miss* that order, and start again, but cannot make a correct node fail.
+//!
 //! A scenario checks what depends on its faults. The workload checks what must always hold.
 
+mod basic;
+mod campaign;
+mod catalog;
 mod cluster;
+mod commitment;
+mod director;
+mod durability;
 mod key_value;
+mod replication;
+mod snapshots;
+mod voting;
 
 use crate::data_directories::DataDirectories;
-use crate::history::node_id;
 use crate::phases::RunDriver;
-use crate::verdict::{Verdict, Violation};
+use crate::verdict::Verdict;
 use crate::workload::RaftStep;
-use cluster::{RaftCluster, is_leader, term};
-use std::time::Duration;
+use catalog::DirectedScenario;
+use clap::builder::PossibleValuesParser;
+use clap::{Arg, ArgMatches};
+use cluster::RaftCluster;
+use director::{Director, Interruption};
 
-/// How long nodes without a majority get to show that they elect no leader.
-const NO_QUORUM_TIME: Duration = Duration::from_secs(2);
+const FLAG: &str = "scenario";
+const BASIC: &str = "basic";
 
-/// How often a node with an outdated log gets the chance to win an election.
-const OUTDATED_CANDIDATE_ROUNDS: usize = 3;
+/// How often a directed scenario starts before the workbench gives it up.
+const ATTEMPTS_MAX: usize = 8;
 
-/// So many batches of the compaction workload's commands take about twice [`STORED_BYTES_MAX`].
-const FILLING_BATCHES: usize = 15;
-const STORED_BYTES_MAX: u64 = 32 << 10;
+/// What the scenarios of a run have to report besides the verdict.
+#[derive(Default)]
+pub(crate) struct ScenarioJournal {
+    /// A line for each fault. A directed scenario that passed leaves only one.
+    pub stages: Vec<String>,
+    /// A sentence for each scenario that tested nothing.
+    pub notes: Vec<String>,
+}
 
-/// Runs the scenario of `step`, and adds a line to `stages` for each fault.
+/// `--scenario`, with the names of the step's scenarios.
+pub(crate) fn flag(step: RaftStep) -> Arg {
+    let names = [BASIC].into_iter().chain(catalog::of_step(step).map(|scenario| scenario.name));
+    let flag = Arg::new(FLAG).long(FLAG).value_name("NAME").value_parser(PossibleValuesParser::new(names));
+    flag.help("Run only this scenario [default: all]")
+}
+
+/// Runs the scenarios of `step`, or the one that [`flag`] names in `matches`.
 pub(crate) async fn run(
     step: RaftStep,
+    matches: &ArgMatches,
     driver: &mut RunDriver<'_>,
     directories: &DataDirectories,
-    stages: &mut Vec<String>,
+    journal: &mut ScenarioJournal,
 ) -> Result<(), Verdict> {
-    let cluster = &mut RaftCluster::start(driver, directories, stages).await?;
-    match step {
-        RaftStep::Election => check_election(cluster).await,
-        RaftStep::Log => check_log(cluster).await,
-        RaftStep::Persistence => check_persistence(cluster).await,
-        RaftStep::Compaction => check_compaction(cluster).await,
-        RaftStep::KeyValue => key_value::check(cluster).await,
+    let chosen = matches.get_one::<String>(FLAG);
+    let is_wanted = |name: &str| chosen.is_none_or(|chosen| chosen == name);
+    let mut cluster = RaftCluster::start(driver, directories, journal).await?;
+    if is_wanted(BASIC) {
+        basic::check(step, &mut cluster).await?;
     }
-}
-
-async fn check_election(cluster: &mut RaftCluster<'_, '_>) -> Result<(), Verdict> {
-    cluster.isolate_leader().await?;
-    cluster.await_leader().await?;
-    cluster.heal();
-    cluster.await_leader().await?;
-    check_no_quorum(cluster).await?;
-    cluster.heal();
-    cluster.await_leader().await.map(drop)
-}
-
-/// A candidate may still win with votes from before the cut, but not in a term that it begins afterwards.
-async fn check_no_quorum(cluster: &mut RaftCluster<'_, '_>) -> Result<(), Verdict> {
-    cluster.isolate_all();
-    let last_term = cluster.await_highest_term().await?;
-    let deadline = cluster.now() + NO_QUORUM_TIME;
-    loop {
-        let is_last_round = cluster.now() >= deadline;
-        let statuses = cluster.statuses().await?;
-        if let Some(status) = statuses.iter().find(|it| is_leader(it) && term(it) > Some(last_term)) {
-            let explanation = format!(
-                "{} won an election while it reached no other node. Does it count only this term's votes, and each voter once?",
-                node_id(status.node)
-            );
-            return Err(cluster.fail(Violation::new("leader without majority", explanation), [status]));
+    let mut director = Director::new(cluster, step);
+    for scenario in catalog::of_step(step).filter(|scenario| is_wanted(scenario.name)) {
+        let Some(reason) = direct(scenario, &mut director).await? else { continue };
+        let note = format!("The scenario {} was left out: {reason}.", scenario.name);
+        if chosen.is_some() {
+            return Err(Verdict::Undecided(note));
         }
-        if is_last_round {
-            return Ok(());
-        }
-        cluster.pause().await?;
-    }
-}
-
-async fn check_log(cluster: &mut RaftCluster<'_, '_>) -> Result<(), Verdict> {
-    commit_everywhere(cluster).await?;
-    let old_leader = cluster.isolate_leader().await?;
-    let command = cluster.next_request();
-    if let Some(proposal) = cluster.probe_during_commit(old_leader, command).await? {
-        let explanation = format!(
-            "{} acknowledged a command while it reached no other node. Reply only once a majority has the entry.",
-            node_id(old_leader)
-        );
-        return Err(cluster.fail(Violation::new("commit without majority", explanation), [&proposal]));
-    }
-    commit_everywhere(cluster).await?;
-    for _ in 0..OUTDATED_CANDIDATE_ROUNDS {
-        cluster.isolate_followers().await?;
-        cluster.commit_batch().await?;
-        cluster.isolate_leader().await?;
-        cluster.commit_batch().await?;
-        commit_everywhere(cluster).await?;
+        director.cluster.journal.notes.push(note);
     }
     Ok(())
 }
 
-async fn check_persistence(cluster: &mut RaftCluster<'_, '_>) -> Result<(), Verdict> {
-    commit_everywhere(cluster).await?;
-    // Alone, a node cannot learn a forgotten term from the others.
-    cluster.isolate_all();
-    cluster.restart_all().await?;
-    cluster.await_highest_term().await?;
-    commit_everywhere(cluster).await?;
-
-    // This batch survives only if followers save entries before they confirm them.
-    cluster.isolate_followers().await?;
-    cluster.commit_batch().await?;
-    cluster.isolate_leader().await?;
-    cluster.restart_all().await?;
-    cluster.commit_batch().await?;
-    commit_everywhere(cluster).await
+/// Repeats a directed scenario until it reaches its end. If it never does, the result says why.
+async fn direct(
+    scenario: &DirectedScenario,
+    director: &mut Director<'_, '_>,
+) -> Result<Option<String>, Verdict> {
+    let DirectedScenario { name, nodes, run, .. } = *scenario;
+    if director.cluster.nodes().len() != nodes {
+        return Ok(Some(format!("it needs --nodes {nodes}")));
+    }
+    for _ in 0..ATTEMPTS_MAX {
+        let earlier_stages = director.cluster.journal.stages.len();
+        director.cluster.record_stage(&format!("began the scenario {name} with new, empty nodes"));
+        // The scenario abandons requests, so their late replies are no news.
+        let ignored_replies = director.cluster.driver.router.clients.ignored_replies;
+        let ending = run(director).await;
+        director.cluster.driver.router.clients.ignored_replies = ignored_replies;
+        if let Err(Interruption::Verdict(verdict)) = ending {
+            return Err(cite_rule(verdict, name, director.rule));
+        }
+        director.cluster.journal.stages.truncate(earlier_stages);
+        match ending {
+            Ok(()) => {
+                director.cluster.record_stage(&format!("passed the scenario {name}"));
+                return Ok(None);
+            }
+            Err(Interruption::Impossible(reason)) => return Ok(Some(reason.to_owned())),
+            Err(_) => {}
+        }
+    }
+    Ok(Some(format!("the nodes' timers spoiled its order of events {ATTEMPTS_MAX} times")))
 }
 
-async fn check_compaction(cluster: &mut RaftCluster<'_, '_>) -> Result<(), Verdict> {
-    cluster.isolate_followers().await?;
-    for _ in 0..FILLING_BATCHES {
-        cluster.commit_batch().await?;
+fn cite_rule(mut verdict: Verdict, name: &str, rule: Option<&str>) -> Verdict {
+    if let (Verdict::Fail(violation), Some(rule)) = (&mut verdict, rule) {
+        violation.explanation +=
+            &format!("\n\nThe scenario {name} tests this rule of the Raft paper:\n{rule}");
     }
-    // The median forgives the peak before a snapshot, and a measurement that missed a file during its renaming.
-    let mut sizes = Vec::new();
-    for _ in 0..FILLING_BATCHES {
-        cluster.commit_batch().await?;
-        sizes.push(cluster.largest_directory());
-    }
-    sizes.sort_unstable();
-    let (bytes, node) = sizes[sizes.len() / 2];
-    if bytes > STORED_BYTES_MAX {
-        let explanation = format!(
-            "{} keeps {bytes} bytes in its data_dir; the limit is {STORED_BYTES_MAX}. Does every node replace applied entries \
-             with a snapshot, even while a follower is away?",
-            node_id(node)
-        );
-        return Err(Violation::new("log not compacted", explanation).into());
-    }
-    commit_everywhere(cluster).await?;
-    cluster.restart_all().await?;
-    commit_everywhere(cluster).await
-}
-
-/// Heals the network, commits a batch, and waits until every node has applied it.
-async fn commit_everywhere(cluster: &mut RaftCluster<'_, '_>) -> Result<(), Verdict> {
-    cluster.heal();
-    let proposals = cluster.commit_batch().await?;
-    let position = proposals.iter().filter_map(|it| it.reply()?["position"].as_u64()).max();
-    cluster.await_applied(position.unwrap_or_default()).await
+    verdict
 }

@@ -44,6 +44,13 @@ pub(crate) enum RaftStep {
     KeyValue,
 }
 
+impl RaftStep {
+    /// Whether nodes serve `propose`, and report what they have applied.
+    pub fn has_commands(self) -> bool {
+        !matches!(self, Self::Election | Self::KeyValue)
+    }
+}
+
 /// Generates requests and judges the replies. Requests are bodies with a `type` and without a `msg_id`.
 pub(crate) trait Workload: Send + Sync {
     /// The scenario that replaces the schedule and the final reads.
@@ -55,6 +62,9 @@ pub(crate) trait Workload: Send + Sync {
     fn has_failed(&self) -> bool {
         false
     }
+
+    /// Forgets what `observe` has seen, because a scenario has replaced the nodes with new, empty ones.
+    fn forget_cluster(&mut self) {}
 
     /// Whether nodes pass the clients' numbers on to each other, so that the log of messages shows their way.
     fn spreads_values(&self) -> bool {

@@ -2,12 +2,15 @@
 //!
 //! Every wait ends after `--convergence-timeout`, with an attempt that began after that time.
 
+use super::ScenarioJournal;
 use crate::clients::Invocation;
 use crate::data_directories::DataDirectories;
 use crate::history::{Operation, node_id};
 use crate::phases::RunDriver;
 use crate::verdict::{Verdict, Violation};
 use serde_json::{Value, json};
+use std::io;
+use std::ops::Range;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -19,8 +22,8 @@ const BATCH_REQUESTS: usize = 4;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 pub(super) struct RaftCluster<'d, 'r> {
-    driver: &'d mut RunDriver<'r>,
-    stages: &'d mut Vec<String>,
+    pub driver: &'d mut RunDriver<'r>,
+    pub journal: &'d mut ScenarioJournal,
     directories: &'d DataDirectories,
     generated_requests: u64,
 }
@@ -33,13 +36,22 @@ pub(super) fn is_leader(status: &Operation) -> bool {
     status.reply().is_some_and(|reply| reply["is_leader"] == true)
 }
 
+/// Where a served proposal was applied.
+pub(super) fn position(proposal: &Operation) -> u64 {
+    proposal.reply().and_then(|reply| reply["position"].as_u64()).unwrap_or_default()
+}
+
+fn cannot_restart(error: io::Error) -> Verdict {
+    Verdict::Undecided(format!("Cannot restart the nodes: {error}."))
+}
+
 impl<'d, 'r> RaftCluster<'d, 'r> {
     pub async fn start(
         driver: &'d mut RunDriver<'r>,
         directories: &'d DataDirectories,
-        stages: &'d mut Vec<String>,
+        journal: &'d mut ScenarioJournal,
     ) -> Result<Self, Verdict> {
-        let mut cluster = Self { driver, stages, directories, generated_requests: 0 };
+        let mut cluster = Self { driver, journal, directories, generated_requests: 0 };
         cluster.driver.initialize(Some(directories)).await?;
         cluster.driver.router.end_setup();
         cluster.record_stage("started all nodes");
@@ -83,7 +95,35 @@ impl<'d, 'r> RaftCluster<'d, 'r> {
     pub async fn restart_all(&mut self) -> Result<(), Verdict> {
         self.record_stage("killed and restarted all nodes");
         let restarted = self.driver.router.restart_all(&self.driver.settings.program).await;
-        restarted.map_err(|error| Verdict::Undecided(format!("Cannot restart the nodes: {error}.")))?;
+        restarted.map_err(cannot_restart)?;
+        Ok(self.driver.initialize(Some(self.directories)).await?)
+    }
+
+    /// Kills and restarts these nodes, with `interval` between them however long each takes to start.
+    pub async fn restart(&mut self, nodes: &[usize], interval: Duration) -> Result<(), Verdict> {
+        let mut due = self.now();
+        for &node in nodes {
+            self.driver.await_setup(due).await?;
+            tokio::time::sleep(due.saturating_sub(self.now())).await;
+            self.record_stage(&format!("killed and restarted {}", node_id(node)));
+            self.driver.router.restart(node, &self.driver.settings.program).await.map_err(cannot_restart)?;
+            self.driver.send_init(node, Some(self.directories))?;
+            due = self.now() + interval;
+        }
+        Ok(self.driver.await_setup(Duration::MAX).await?)
+    }
+
+    /// Whether any node has been sent more than `init`.
+    pub fn is_used(&self) -> bool {
+        !self.driver.history.operations.is_empty()
+    }
+
+    /// Replaces all nodes with new ones, which have empty directories and a whole network.
+    pub async fn replace_all(&mut self) -> Result<(), Verdict> {
+        self.driver.router.restart_all(&self.driver.settings.program).await.map_err(cannot_restart)?;
+        self.nodes().try_for_each(|node| self.directories.clear(node)).map_err(cannot_restart)?;
+        self.driver.router.network.isolated.clear();
+        self.driver.workload.forget_cluster();
         Ok(self.driver.initialize(Some(self.directories)).await?)
     }
 
@@ -109,13 +149,17 @@ impl<'d, 'r> RaftCluster<'d, 'r> {
         .await
     }
 
+    /// Waits until the connected nodes have applied this many commands.
     pub async fn await_applied(&mut self, position: u64) -> Result<(), Verdict> {
+        let isolated = self.driver.router.network.isolated.clone();
         let problem = format!(
             "{position} commands are committed, but not every node has applied them. Does the leader announce its commit index, \
              go back to where a follower's log matches, and send its snapshot if those entries are gone?"
         );
-        let has_applied =
-            |status: &Operation| status.reply().is_some_and(|it| it["applied"].as_u64() >= Some(position));
+        let has_applied = |status: &Operation| {
+            isolated.contains(&status.node)
+                || status.reply().is_some_and(|it| it["applied"].as_u64() >= Some(position))
+        };
         let violation = Violation::new("follower left behind", problem);
         self.await_statuses(violation, |statuses| statuses.iter().all(has_applied).then_some(())).await
     }
@@ -133,6 +177,18 @@ impl<'d, 'r> RaftCluster<'d, 'r> {
     /// Sends the leader batches of new requests until it serves a whole one.
     pub async fn commit_batch(&mut self) -> Result<Vec<Operation>, Verdict> {
         self.send_until_served(|cluster| (0..BATCH_REQUESTS).map(|_| cluster.next_request()).collect()).await
+    }
+
+    /// Sends the leader new requests until it serves one.
+    pub async fn commit_one(&mut self) -> Result<Operation, Verdict> {
+        Ok(self.send_until_served(|cluster| vec![cluster.next_request()]).await?.remove(0))
+    }
+
+    /// Heals the network, commits a batch, and waits until every node has applied it.
+    pub async fn commit_everywhere(&mut self) -> Result<(), Verdict> {
+        self.heal();
+        let proposals = self.commit_batch().await?;
+        self.await_applied(proposals.iter().map(position).max().unwrap_or_default()).await
     }
 
     /// Sends the leader the same request until it is served.
@@ -166,7 +222,11 @@ impl<'d, 'r> RaftCluster<'d, 'r> {
 
     /// Routes messages for a moment.
     pub async fn pause(&mut self) -> Result<(), Verdict> {
-        let until = self.now() + POLL_INTERVAL;
+        self.pause_for(POLL_INTERVAL).await
+    }
+
+    pub async fn pause_for(&mut self, time: Duration) -> Result<(), Verdict> {
+        let until = self.now() + time;
         self.driver.record_next(until).await.map(drop)
     }
 
@@ -181,20 +241,20 @@ impl<'d, 'r> RaftCluster<'d, 'r> {
         indexes.fold(violation, |violation, index| violation.showing(index, "")).into()
     }
 
-    fn nodes(&self) -> std::ops::Range<usize> {
+    pub fn nodes(&self) -> Range<usize> {
         0..self.driver.settings.nodes
     }
 
-    fn isolate(&mut self, nodes: Vec<usize>, stage: &str) {
+    pub fn isolate(&mut self, nodes: Vec<usize>, stage: &str) {
         if self.driver.router.network.isolated != nodes {
             self.driver.router.network.isolated = nodes;
             self.record_stage(stage);
         }
     }
 
-    fn record_stage(&mut self, stage: &str) {
+    pub fn record_stage(&mut self, stage: &str) {
         let line = format!("{:.3} s  {stage}", self.now().as_secs_f64());
-        self.stages.push(line);
+        self.journal.stages.push(line);
     }
 
     async fn await_statuses<T>(
@@ -246,8 +306,17 @@ impl<'d, 'r> RaftCluster<'d, 'r> {
 
     /// Sends each request to its node, all at once, and waits for them.
     async fn send_all(&mut self, requests: Vec<(usize, Value)>) -> Result<Vec<Operation>, Verdict> {
-        let (count, timeout) = (requests.len(), self.driver.settings.request_timeout());
-        for (client, (node, request)) in requests.into_iter().enumerate() {
+        let timeout = self.driver.settings.request_timeout();
+        self.send_timed(requests.into_iter().map(|(node, request)| (node, request, timeout)).collect()).await
+    }
+
+    /// Like [`Self::send_all`], with a timeout for each request. The operations are in the order of their completion.
+    pub async fn send_timed(
+        &mut self,
+        requests: Vec<(usize, Value, Duration)>,
+    ) -> Result<Vec<Operation>, Verdict> {
+        let count = requests.len();
+        for (client, (node, request, timeout)) in requests.into_iter().enumerate() {
             self.driver.router.invoke(Invocation { client, node, is_final: false, request, timeout })?;
         }
         let mut operations = Vec::new();

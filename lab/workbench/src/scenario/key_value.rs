@@ -1,6 +1,7 @@
-//! The scenario of `raft-kv`. It repeats each write until it is acknowledged, so it always knows the key's value.
+//! The scenarios of `raft-kv`. They repeat each write until it is acknowledged, so they always know the key's value.
 
 use super::cluster::RaftCluster;
+use super::director::{Directed, Director, require};
 use crate::history::{Operation, node_id};
 use crate::verdict::{Verdict, Violation};
 use serde_json::{Value, json};
@@ -39,6 +40,38 @@ pub(super) async fn check(cluster: &mut RaftCluster<'_, '_>) -> Result<(), Verdi
     cluster.restart_all().await?;
     check_value(cluster, &latest, 4).await?;
     check_retries(cluster, &originals, &latest).await
+}
+
+/// A retry reaches the leader before the original is applied, with another client's request between the two.
+pub(super) async fn early_retry(director: &mut Director<'_, '_>) -> Directed {
+    let swap = |client: &str, from: u64, to: u64| json!({"type": "cas", "key": KEY, "from": from, "to": to, "client": client, "sequence": 1});
+    let (forth, back) = (swap("ada", 1, 2), swap("ben", 2, 1));
+    let [leader, _, _] = director.start().await?;
+    let write = json!({"type": "write", "key": KEY, "value": 1, "client": "cy", "sequence": 1});
+    execute_and_read(&mut director.cluster, write, 1).await?;
+
+    director.rule = Some(
+        "A node looks for a duplicate when it applies an entry, because the log can hold a request twice (section 8).",
+    );
+    director.isolate_all_under(leader).await?;
+    director.narrate("{} got a request, another client's request, and the first one again", &[leader]);
+    for request in [&forth, &back, &forth] {
+        director.submit(leader, request.clone()).await?;
+    }
+    director.cluster.heal();
+    director.cluster.execute(read_request()).await?;
+    director.require_first_term().await?;
+
+    let cluster = &mut director.cluster;
+    let retries = [cluster.execute(forth).await?, cluster.execute(back).await?];
+    require(retries.iter().all(|retry| retry.reply().is_some()))?;
+    let read = cluster.execute(read_request()).await?;
+    if value_of(&read) == Some(1) {
+        return Ok(());
+    }
+    let explanation =
+        format!("One request changed key {KEY} from 1 to 2 and one changed it back, but it is not 1.");
+    Err(cluster.fail(Violation::new("executed twice", explanation), retries.iter().chain([&read])).into())
 }
 
 fn read_request() -> Value {

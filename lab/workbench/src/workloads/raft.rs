@@ -1,4 +1,4 @@
-//! `raft-election` to `raft-kv`: the steps to a student's own Raft. Each has a scenario, which decides requests and faults.
+//! `raft-election` to `raft-kv`: the steps to a student's own Raft. Each has scenarios, which decide requests and faults.
 //!
 //! The workbench does not read the nodes' own messages. It sees the log through a state machine that keeps only the number of
 //! commands and the last one, and so stays small enough for a limit on stored bytes.
@@ -7,6 +7,7 @@ mod invariants;
 
 use crate::history::{Completion, History, Operation};
 use crate::protocol::{KEY_DOES_NOT_EXIST, PRECONDITION_FAILED};
+use crate::scenario;
 use crate::verdict::{Verdict, Violation};
 use crate::workload::{RaftStep, RequestContext, Workload, WorkloadDefinition};
 use clap::error::ErrorKind;
@@ -25,7 +26,7 @@ pub(super) const ELECTION: WorkloadDefinition = WorkloadDefinition {
 
 The workbench cuts off the leader, and later every node. A majority must agree on a
 leader, a lone node must win no election, and no term may have two leaders."#,
-    flags: hide_schedule_flags,
+    flags: |command| add_flags(RaftStep::Election, command),
     new: |matches, nodes| new_workload(RaftStep::Election, matches, nodes),
 };
 
@@ -43,7 +44,7 @@ The state machine counts its commands ("applied", at first 0) and keeps the "las
 (at first null). "position" is the count after a command, and "previous" the command
 before it. No-op entries do not count. The workbench cuts off leaders and followers.
 All nodes must apply the same commands in the same order, and only with a majority."#,
-    flags: hide_schedule_flags,
+    flags: |command| add_flags(RaftStep::Log, command),
     new: |matches, nodes| new_workload(RaftStep::Log, matches, nodes),
 };
 
@@ -54,8 +55,12 @@ pub(super) const PERSISTENCE: WorkloadDefinition = WorkloadDefinition {
     messages: r#"  Those of raft-log. init also has "data_dir", the path of the node's own directory.
 
 The workbench kills all nodes with SIGKILL, starts them again, and repeats init with
-the same directories. No node's term may go back, and no applied command may be lost."#,
-    flags: hide_schedule_flags,
+the same directories. No node's term may go back, and no applied command may be lost.
+
+Optional: a node whose status has "can_stall": true lets the workbench check that it saves first.
+  {"type": "stall", "command": "x7"}    answer just before saving that command's entry
+    -> {"type": "stall_ok"}             then do nothing more, as if the disk hung"#,
+    flags: |command| add_flags(RaftStep::Persistence, command),
     new: |matches, nodes| new_workload(RaftStep::Persistence, matches, nodes),
 };
 
@@ -68,7 +73,7 @@ pub(super) const COMPACTION: WorkloadDefinition = WorkloadDefinition {
 The workbench cuts off a follower, and proposes 120 commands of 1 KB. Apart from short
 peaks, each directory must stay within 32 KiB. Then the follower must catch up, and
 all nodes must survive a restart."#,
-    flags: hide_schedule_flags,
+    flags: |command| add_flags(RaftStep::Compaction, command),
     new: |matches, nodes| new_workload(RaftStep::Compaction, matches, nodes),
 };
 
@@ -83,7 +88,7 @@ pub(super) const KEY_VALUE: WorkloadDefinition = WorkloadDefinition {
 A client numbers its requests upwards, and retries only its last one. A retry must get
 the original's reply and change nothing, also at a new leader and after a restart from
 "data_dir". A replaced leader must answer no read. For concurrent clients, run lin-kv."#,
-    flags: hide_schedule_flags,
+    flags: |command| add_flags(RaftStep::KeyValue, command),
     new: |matches, nodes| new_workload(RaftStep::KeyValue, matches, nodes),
 };
 
@@ -97,8 +102,8 @@ const NODES_MIN: usize = 3;
 /// Random, so that compression cannot stand in for compaction.
 const PADDING_CHARS: usize = 1_000;
 
-/// The defaults make loss and duplication last for the whole scenario.
-fn hide_schedule_flags(command: Command) -> Command {
+/// Adds `--scenario`, and hides the schedule's flags. Their defaults make loss and duplication last for the whole scenario.
+fn add_flags(step: RaftStep, command: Command) -> Command {
     SCHEDULE_FLAGS
         .into_iter()
         .fold(command, |command, id| command.mut_arg(id, |flag| flag.hide(true)))
@@ -107,6 +112,7 @@ fn hide_schedule_flags(command: Command) -> Command {
         .mut_arg("convergence_timeout", |flag| {
             flag.help("How long an election, a commit or catching up may take")
         })
+        .arg(scenario::flag(step))
 }
 
 fn new_workload(
@@ -136,12 +142,6 @@ struct RaftWorkload {
     broken: Option<BrokenInvariant>,
 }
 
-impl RaftWorkload {
-    fn has_commands(&self) -> bool {
-        !matches!(self.step, RaftStep::Election | RaftStep::KeyValue)
-    }
-}
-
 impl Workload for RaftWorkload {
     fn scenario(&self) -> Option<RaftStep> {
         Some(self.step)
@@ -166,7 +166,9 @@ impl Workload for RaftWorkload {
             Some("status") if !reply["term"].is_u64() || !reply["is_leader"].is_boolean() => {
                 r#""term" must be a whole number, and "is_leader" true or false"#
             }
-            Some("status") if self.has_commands() && !is_command_at(reply["applied"].as_u64(), "last") => {
+            Some("status")
+                if self.step.has_commands() && !is_command_at(reply["applied"].as_u64(), "last") =>
+            {
                 r#""applied" must be the number of applied commands, and "last" the last of them"#
             }
             Some("propose") if !is_command_at(before, "previous") => {
@@ -179,7 +181,7 @@ impl Workload for RaftWorkload {
 
     fn observe(&mut self, operation: &Operation) {
         let mut checked = self.invariants.check_term(operation);
-        if self.has_commands() {
+        if self.step.has_commands() {
             checked = checked.and_then(|()| self.invariants.check_commands(operation));
         }
         self.broken = self.broken.take().or(checked.err());
@@ -187,6 +189,15 @@ impl Workload for RaftWorkload {
 
     fn has_failed(&self) -> bool {
         self.broken.is_some()
+    }
+
+    fn forget_cluster(&mut self) {
+        self.invariants = RaftInvariants::default();
+    }
+
+    /// `stall` is optional, so a node need not have served one.
+    fn request_class<'o>(&self, operation: &'o Operation) -> &'o str {
+        if operation.kind() == "stall" { "status" } else { operation.kind() }
     }
 
     fn is_served(&self, operation: &Operation) -> bool {

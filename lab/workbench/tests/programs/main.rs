@@ -2,6 +2,7 @@
 
 mod maelstrom;
 mod raft;
+mod raft_rules;
 mod stores;
 
 use clap::{Args as _, FromArgMatches as _};

@@ -1,5 +1,9 @@
 #!/usr/bin/env python3
-"""A Raft node for the raft-* workloads and lin-kv. It is correct unless its last argument names a flaw."""
+"""A Raft node for the raft-* workloads and lin-kv.
+
+It is correct unless an argument names a flaw. These arguments choose other correct designs: pre-vote, without-no-op,
+small-batches, bare-heartbeats and cannot-stall. The argument slow=N stretches its timers for a busy machine.
+"""
 
 import copy
 import json
@@ -14,10 +18,14 @@ from typing import Any
 
 Json = dict[str, Any]
 
-FLAW = sys.argv[-1]
-HEARTBEAT_SECONDS = 0.05
-ELECTION_SECONDS = 0.25
+OPTIONS = set(sys.argv[1:])
+SLOWDOWN = max((int(option[5:]) for option in OPTIONS if option.startswith("slow=")), default=1)
+HEARTBEAT_SECONDS = 0.05 * SLOWDOWN
+ELECTION_SECONDS = 0.25 * SLOWDOWN
 SNAPSHOT_ENTRIES = 10
+BATCH_ENTRIES = 2 if "small-batches" in OPTIONS else None
+# For each type of message, the flaw that accepts it from an older term.
+OLDER_TERM_FLAWS = {"append_entries": "old-appends", "vote": "old-votes", "matched": "old-acks"}
 
 
 @dataclass
@@ -29,11 +37,14 @@ class StateMachine:
 
     def apply(self, request: Json) -> Json:
         client = request.get("client")
-        if client is None or FLAW == "no-sessions":
+        if client is None or "no-sessions" in OPTIONS:
             return self.execute(request)
-        if client not in self.sessions or self.sessions[client][0] < request["sequence"]:
+        if not self.has_executed(request) or "sessions-on-arrival" in OPTIONS:
             self.sessions[client] = (request["sequence"], self.execute(request))
         return self.sessions[client][1]
+
+    def has_executed(self, request: Json) -> bool:
+        return request.get("client") in self.sessions and self.sessions[request["client"]][0] >= request["sequence"]
 
     def execute(self, request: Json) -> Json:
         """Returns the fields of the reply."""
@@ -88,15 +99,24 @@ class Node:
         self.name: str = init["node_id"]
         self.peers: list[str] = [name for name in init["node_ids"] if name != self.name]
         self.majority = len(init["node_ids"]) // 2 + 1
-        self.file = Path(init["data_dir"], "state") if "data_dir" in init and FLAW != "no-disk" else None
+        self.file = Path(init["data_dir"], "state") if "data_dir" in init and "no-disk" not in OPTIONS else None
         self.saved = self.file.read_text() if self.file and self.file.exists() else "{}"
         self.state = DurableState(**json.loads(self.saved))
-        if FLAW == "log-not-saved":
+        if "log-not-saved" in OPTIONS:
             self.state = DurableState(self.state.term, self.state.vote)
-        if FLAW == "sessions-not-saved":
+        if "term-not-saved" in OPTIONS:
+            self.state.term = 0
+        if "vote-not-saved" in OPTIONS:
+            self.state.vote = None
+        if "snapshot-not-saved" in OPTIONS:
+            self.state.snapshot = {}
+        if "sessions-not-saved" in OPTIONS:
             self.state.snapshot.pop("sessions", None)
         self.role = "follower"
-        self.votes: set[str] = set()
+        self.votes: list[str] = []
+        self.pre_votes: set[str] = set()
+        self.leader_heard = -ELECTION_SECONDS
+        self.stall: Json | None = None
         self.next_index: dict[str, int] = {}
         self.match_index: dict[str, int] = {}
         self.waiting: dict[int, Json] = {}
@@ -120,10 +140,25 @@ class Node:
 
     def flush(self) -> None:
         """Saves before it sends. The workbench kills processes, not machines, so this skips fsync."""
+        if "sends-before-saving" not in OPTIONS:
+            self.save()
+        self.print_outbox()
+        if "sends-before-saving" in OPTIONS:
+            self.save()
+
+    def save(self) -> None:
         if self.file and (text := json.dumps(vars(self.state))) != self.saved:
+            if self.stall and json.dumps(self.stall["body"]["command"]) in text:
+                self.outbox.clear()
+                self.reply(self.stall, {})
+                self.print_outbox()
+                sys.stdin.read()
+                sys.exit()
             self.file.with_suffix(".new").write_text(text)
             self.file.with_suffix(".new").replace(self.file)
             self.saved = text
+
+    def print_outbox(self) -> None:
         print("".join(json.dumps(message) + "\n" for message in self.outbox), end="", flush=True)
         self.outbox.clear()
 
@@ -136,10 +171,19 @@ class Node:
                 self.replicate(peer)
             return
         self.postpone_election()
-        if FLAW == "one-candidate" and self.name != "n0":
+        if "one-candidate" in OPTIONS and self.name != "n0":
             return
+        if "pre-vote" in OPTIONS:
+            self.role, self.pre_votes = "pre-candidate", {self.name}
+            for peer in self.peers:
+                self.send(peer, type="request_pre_vote", recency=self.state.recency())
+        else:
+            self.campaign()
+
+    def campaign(self) -> None:
         self.state.term += 1
-        self.role, self.state.vote, self.votes = "candidate", self.name, set()
+        self.role, self.votes = "candidate", []
+        self.state.vote = None if "own-vote-forgotten" in OPTIONS else self.name
         for peer in self.peers:
             self.send(peer, type="request_vote", recency=self.state.recency())
         self.on_vote(self.name, {})
@@ -155,44 +199,75 @@ class Node:
             self.role, self.state.term, self.state.vote = "follower", body["term"], None
             while self.waiting:
                 self.reply(self.waiting.popitem()[1], error(13))
-        if body["term"] < self.state.term:
+        if body["type"] == "newer_term":
+            return
+        if body["term"] < self.state.term and OLDER_TERM_FLAWS.get(body["type"]) not in OPTIONS:
             self.send(sender, type="newer_term")
-        elif body["type"] != "newer_term":
+        else:
             getattr(self, "on_" + body["type"])(sender, body)
 
     def serve(self, request: Json) -> None:
         kind = request["body"]["type"]
         if kind == "status":
             progress = {"applied": self.machine.applied, "last": self.machine.last}
+            progress["can_stall"] = "cannot-stall" not in OPTIONS
             self.reply(request, {"term": self.state.term, "is_leader": self.role == "leader", **progress})
-        elif kind == "read" and FLAW == "local-reads":
+        elif kind == "stall":
+            self.stall = request
+        elif "sessions-on-arrival" in OPTIONS and self.machine.has_executed(request["body"]):
+            self.reply(request, self.machine.sessions[request["body"]["client"]][1])
+        elif kind == "read" and "local-reads" in OPTIONS:
             self.reply(request, self.machine.execute(request["body"]))
-        elif FLAW == "early-reply":
+        elif "early-reply" in OPTIONS:
             machine = copy.deepcopy(self.machine)
             for entry in self.state.after(self.commit_index):
                 machine.apply(entry["request"])
             self.reply(request, machine.apply(request["body"]))
             if self.role == "leader":
                 self.append(request["body"])
-        elif self.role == "leader" and FLAW != "no-commit":
+        elif self.role == "leader" and "no-commit" not in OPTIONS:
             self.waiting[self.state.last_index() + 1] = request
             self.append(request["body"])
         else:
             self.reply(request, error(11))
 
+    def is_recent(self, recency: list[int]) -> bool:
+        """Whether a candidate's log, given by its last term and index, deserves a vote."""
+        own = self.state.recency()
+        if "votes-by-length" in OPTIONS:
+            return recency[1] >= own[1]
+        if "votes-by-term" in OPTIONS:
+            return recency[0] >= own[0]
+        return recency >= own or "votes-for-any-log" in OPTIONS
+
+    def on_request_pre_vote(self, candidate: str, body: Json) -> None:
+        has_leader = self.role == "leader" or time.monotonic() < self.leader_heard + ELECTION_SECONDS
+        if not has_leader and self.is_recent(body["recency"]):
+            self.send(candidate, type="pre_vote")
+
+    def on_pre_vote(self, voter: str, _body: Json) -> None:
+        self.pre_votes.add(voter)
+        if self.role == "pre-candidate" and len(self.pre_votes) >= self.majority:
+            self.postpone_election()
+            self.campaign()
+
     def on_request_vote(self, candidate: str, body: Json) -> None:
-        if self.state.vote in (None, candidate) and body["recency"] >= self.state.recency():
+        is_free = self.state.vote in (None, candidate) or ("votes-twice" in OPTIONS and self.role == "follower")
+        if is_free and self.is_recent(body["recency"]):
             self.state.vote = candidate
             self.postpone_election()
             self.send(candidate, type="vote")
 
     def on_vote(self, voter: str, _body: Json) -> None:
-        self.votes.add(voter)
-        if self.role == "candidate" and (len(self.votes) >= self.majority or FLAW == "no-votes"):
+        if voter not in self.votes or "counts-repeated-votes" in OPTIONS:
+            self.votes.append(voter)
+        if self.role == "candidate" and (len(self.votes) >= self.majority or "no-votes" in OPTIONS):
             self.role = "leader"
+            if "leader-drops-entries" in OPTIONS:
+                del self.state.log[self.commit_index - self.state.snapshot_index + 1 :]
             self.next_index = dict.fromkeys(self.peers, self.state.last_index() + 1)
             self.match_index = dict.fromkeys(self.peers, 0)
-            if FLAW != "no-votes":
+            if OPTIONS.isdisjoint(["no-votes", "without-no-op"]):
                 self.append({"type": "no-op"})
             self.deadline = 0
 
@@ -204,43 +279,65 @@ class Node:
     def replicate(self, peer: str) -> None:
         state = self.state
         index = max(self.next_index[peer] - 1, state.snapshot_index)
-        needs_snapshot = self.next_index[peer] <= state.snapshot_index and FLAW != "snapshot-not-sent"
-        self.send(
-            peer,
-            type="append_entries",
-            previous=[index, state.entry(index)["term"]],
-            snapshot=state.snapshot if needs_snapshot else None,
-            entries=state.after(index),
-            commit=self.commit_index,
-        )
+        needs_snapshot = self.next_index[peer] <= state.snapshot_index and "snapshot-not-sent" not in OPTIONS
+        heartbeat = {
+            "type": "append_entries",
+            "previous": [index, state.entry(index)["term"]],
+            "snapshot": state.snapshot if needs_snapshot else None,
+            "commit": self.commit_index,
+        }
+        entries = [] if needs_snapshot else state.after(index)[:BATCH_ENTRIES]
+        if entries and "bare-heartbeats" in OPTIONS:
+            self.send(peer, **heartbeat, entries=[])
+        self.send(peer, **heartbeat, entries=entries)
 
     def on_append_entries(self, leader: str, body: Json) -> None:
-        self.role = "follower"
+        state = self.state
+        self.role, self.leader_heard = "follower", time.monotonic()
         self.postpone_election()
+        if "heartbeat-clears-vote" in OPTIONS:
+            state.vote = None
         index, term = body["previous"]
-        if body["snapshot"] and index > self.commit_index:
-            self.state.compact(index, term, body["snapshot"])
+        if body["snapshot"] and (index > self.commit_index or "installs-old-snapshots" in OPTIONS):
+            state.compact(index, term, body["snapshot"])
+            if "snapshot-drops-log" in OPTIONS:
+                del state.log[1:]
             self.load_snapshot()
-        if not self.state.has(index, term):
+        if not state.has(index, term) and not ("ignores-previous-term" in OPTIONS and index <= state.last_index()):
             # Committed entries match those of every leader.
-            self.send(leader, type="matched", index=self.commit_index)
+            self.send(leader, type="refused", index=self.commit_index)
             return
+        if "always-truncates" in OPTIONS and index >= state.snapshot_index:
+            del state.log[index - state.snapshot_index + 1 :]
         for entry in body["entries"]:
             index += 1
-            if not self.state.has(index, entry["term"]):
-                self.state.log[index - self.state.snapshot_index :] = [entry]
-        self.commit(min(body["commit"], index))
+            self.store(index, entry)
+        self.commit(min(body["commit"], state.last_index() if "commits-unmatched" in OPTIONS else index))
         self.send(leader, type="matched", index=index)
+
+    def store(self, index: int, entry: Json) -> None:
+        state, offset = self.state, index - self.state.snapshot_index
+        if state.has(index, entry["term"]) or ("keeps-conflicts" in OPTIONS and index <= state.last_index()):
+            return
+        state.log[offset : offset + 1 if "keeps-tail" in OPTIONS else None] = [entry]
+
+    def on_refused(self, follower: str, body: Json) -> None:
+        if self.role == "leader":
+            self.next_index[follower] = min(body["index"], self.state.last_index()) + 1
 
     def on_matched(self, follower: str, body: Json) -> None:
         if self.role == "leader":
-            self.match_index[follower] = max(self.match_index[follower], min(body["index"], self.state.last_index()))
-            self.next_index[follower] = self.match_index[follower] + 1
+            index = min(body["index"], self.state.last_index())
+            self.next_index[follower] = max(self.next_index[follower], index + 1)
+            if "acks-without-index" in OPTIONS:
+                index = self.state.last_index()
+            self.match_index[follower] = max(self.match_index[follower], index)
             self.advance_commit()
 
     def advance_commit(self) -> None:
-        index = sorted([self.state.last_index(), *self.match_index.values()])[-self.majority]
-        if self.state.has(index, self.state.term):
+        quorum = self.majority - 1 if "commits-on-minority" in OPTIONS else self.majority
+        index = sorted([self.state.last_index(), *self.match_index.values()])[-quorum]
+        if self.state.has(index, self.state.term) or "commits-old-terms" in OPTIONS:
             self.commit(index)
 
     def commit(self, index: int) -> None:
@@ -250,7 +347,7 @@ class Node:
             fields = self.machine.apply(entry["request"])
             if request := self.waiting.pop(self.commit_index, None):
                 self.reply(request, fields)
-            if self.commit_index - self.state.snapshot_index >= SNAPSHOT_ENTRIES and FLAW != "no-snapshots":
+            if self.commit_index - self.state.snapshot_index >= SNAPSHOT_ENTRIES and "no-snapshots" not in OPTIONS:
                 self.state.compact(self.commit_index, entry["term"], asdict(self.machine))
 
 

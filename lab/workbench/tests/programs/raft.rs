@@ -8,16 +8,17 @@ use service_cli::Failure;
 const RAFT: &str = "tests/programs/raft.py";
 
 /// In seconds: a wait that only a hung node exceeds.
-const HANG_TIMEOUT: u32 = 60;
+pub(super) const HANG_TIMEOUT: u32 = 60;
 
-async fn run_step(flags: &str, flaw: &str, timeout: u32) -> Value {
+/// `options` are the node's arguments: flaws, and choices of design.
+pub(super) async fn run_step(flags: &str, options: &str, timeout: u32) -> Value {
     let flags = format!(
         "{flags} --startup-timeout {HANG_TIMEOUT} --request-timeout {HANG_TIMEOUT} --convergence-timeout {timeout}"
     );
     let folder = tempfile::tempdir().expect("a directory");
-    run_in(folder.path(), &flags, &["python3", &test_support::in_package(RAFT), flaw])
-        .await
-        .expect("the run starts")
+    let script = test_support::in_package(RAFT);
+    let program = Vec::from_iter(["python3", &script].into_iter().chain(options.split(' ')));
+    run_in(folder.path(), &flags, &program).await.expect("the run starts")
 }
 
 /// Each step passes without the work of the next one.
@@ -45,15 +46,34 @@ async fn each_step_can_be_passed() {
     assert_eq!(report["verdict"], "pass", "{report:#}");
 }
 
+/// The directed scenarios accept the designs that the paper leaves open.
+#[tokio::test]
+async fn each_step_can_be_passed_by_other_designs() {
+    let cases = [
+        ("raft-log", "without-no-op"),
+        ("raft-log", "pre-vote small-batches bare-heartbeats"),
+        ("raft-election --scenario split-vote", "pre-vote"),
+        ("raft-persistence --scenario restarted-follower", "cannot-stall"),
+    ];
+    let check = async |(flags, design): (&str, &str)| {
+        let report = run_step(flags, design, HANG_TIMEOUT).await;
+        // A run of one scenario is undecided if that scenario was left out.
+        let is_left_out = report["explanation"].as_str().is_some_and(|it| it.contains("was left out"));
+        assert!(report["verdict"] == "pass" || is_left_out, "{design}: {report:#}");
+    };
+    stream::iter(cases).for_each_concurrent(LANES, check).await;
+}
+
 /// A node that breaks a rule fails. Where it has several symptoms, timing decides which shows first.
 #[tokio::test]
 async fn unsafe_nodes_fail_their_step() {
-    let cases: [(&str, &str, &[&str]); 8] = [
+    let cases: [(&str, &str, &[&str]); 9] = [
         ("raft-election", "no-votes", &["two leaders", "leader without majority"]),
         ("raft-log", "early-reply", &["commit without majority", "lost command", "follower left behind"]),
         ("raft-persistence", "no-disk", &["term went back", "two leaders", "lost command"]),
         ("raft-persistence", "log-not-saved", &["lost command"]),
         ("raft-compaction", "no-snapshots", &["log not compacted"]),
+        ("raft-compaction", "snapshot-not-saved", &["lost command", "moved command"]),
         ("raft-kv", "no-sessions", &["executed twice", "request refused"]),
         ("raft-kv", "sessions-not-saved", &["executed twice"]),
         ("raft-kv", "local-reads", &["stale read", "lost write"]),

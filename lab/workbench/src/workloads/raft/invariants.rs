@@ -9,6 +9,10 @@ use std::time::Duration;
 
 const QUOTED_CHARS_MAX: usize = 12;
 
+const DIVERGENCE_ADVICE: &str = "Does a node apply only committed entries, delete conflicting entries and no others, reject \
+                                 messages of older terms, refuse to vote for an outdated log, and keep its log and snapshot \
+                                 across a restart?";
+
 /// Two operations that contradict each other.
 pub(super) struct BrokenInvariant {
     pub name: &'static str,
@@ -48,7 +52,8 @@ impl RaftInvariants {
             && rival != status.node
         {
             let explanation = format!(
-                "{} and {node} both led term {term}. Does a node vote once per term, and a candidate wait for a majority?",
+                "{} and {node} both led term {term}. That breaks Election Safety. Does a node vote once per term, and a \
+                 candidate wait for a majority?",
                 node_id(rival)
             );
             return Err(BrokenInvariant {
@@ -84,8 +89,8 @@ impl RaftInvariants {
             self.command_at_position.entry(position).or_insert_with(|| (command.to_owned(), now));
         if first != command {
             let explanation = format!(
-                "{} was applied at position {position}, but {node} has {quoted} there. Does a node apply only committed entries, \
-                 refuse to vote for an outdated log, and keep its log across a restart?",
+                "{} was applied at position {position}, but {node} has {quoted} there. That breaks State Machine Safety. \
+                 {DIVERGENCE_ADVICE}",
                 shorten(first, QUOTED_CHARS_MAX)
             );
             return Err(BrokenInvariant { name: "lost command", explanation, invocations: [*seen, now] });
@@ -93,7 +98,8 @@ impl RaftInvariants {
         let (first, seen) = *self.position_of_command.entry(command.to_owned()).or_insert((position, now));
         if first != position {
             let explanation = format!(
-                "{quoted} was applied at position {first}, but {node} has it at {position}. Does a node apply each entry once?"
+                "{quoted} was applied at position {first}, but {node} has it at {position}. That breaks State Machine \
+                 Safety. Does a node apply each entry once? {DIVERGENCE_ADVICE}"
             );
             return Err(BrokenInvariant { name: "moved command", explanation, invocations: [seen, now] });
         }
