@@ -12,7 +12,12 @@ use std::path::PathBuf;
 use tests::{Ports, run};
 
 const PAGE_WORDS_MAX: usize = 500;
+/// The pages `own-raft*` are all that a student builds from, so they have room for worked examples.
+const RAFT_PAGE_WORDS_MAX: usize = 800;
 const FOLDER_WORDS_MAX: usize = 11_000;
+
+/// A terminal of 80 columns shows a picture with four spaces before it.
+const PICTURE_COLUMNS_MAX: usize = 76;
 
 /// The pages that move shards or cut nodes off, in an order that works on one cluster.
 const DISRUPTIVE_PAGES: [&str; 4] = ["leader", "cap", "sharding", "two-phase-commit"];
@@ -38,10 +43,16 @@ fn the_pages_are_short_complete_and_indexed() {
     for name in &names {
         let text = read(&path(name));
         let words = count_words(&text);
-        assert!(words <= PAGE_WORDS_MAX, "{name} has {words} words");
+        let words_max = if name.starts_with("own-raft") { RAFT_PAGE_WORDS_MAX } else { PAGE_WORDS_MAX };
+        assert!(words <= words_max, "{name} has {words} words");
         total += words;
         assert!(text.lines().next().is_some_and(|title| title.ends_with('?')), "{name} asks no question");
-        assert_eq!(text.matches("```").count(), 2, "{name} must have one block of commands");
+        let blocks = text.split("```").skip(1).step_by(2);
+        let (pictures, commands): (Vec<_>, Vec<_>) = blocks.partition(|block| block.starts_with("text\n"));
+        assert_eq!(commands.len(), 1, "{name} must have one block of commands");
+        for line in pictures.iter().flat_map(|picture| picture.lines()) {
+            assert!(line.chars().count() <= PICTURE_COLUMNS_MAX, "{name} has a wide picture: {line}");
+        }
         assert!(!Page::parse(&text).steps.is_empty(), "the commands of {name} are not run");
         for part in ["**You see**", "**The rule.**", "**Why.**", "**Elsewhere.**", "**Exercise.**"] {
             assert!(text.contains(part), "{name} lacks {part}");

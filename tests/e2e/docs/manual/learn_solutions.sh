@@ -16,7 +16,9 @@ await() { until "$@" >/dev/null; do sleep 0.2; done; }
 flotilla() {
     case "$*" in
     'kv get '*) until command flotilla "$@"; do sleep 0.2; done ;;
-    'lab test raft-'*) command flotilla "${@:1:3}" --startup-timeout 60 --convergence-timeout 60 "${@:4}" ;;
+    'lab test raft-'*--scenario*) command flotilla "${@:1:3}" --startup-timeout 60 --convergence-timeout 60 "${@:4}" ;;
+    # The directed scenarios would outlast a page's time. The workbench's own tests run them on the same node.
+    'lab test raft-'*) flotilla "${@:1:3}" --scenario basic "${@:4}" ;;
     *) command flotilla "$@" ;;
     esac
 }
@@ -98,6 +100,12 @@ flotilla lab starter >node.py
 unsolved flotilla lab test raft-log -- python3 node.py
 cp raft.py node.py
 solved flotilla lab test raft-log -- python3 node.py
+
+## own-raft-commit
+flotilla lab starter >node.py
+unsolved flotilla lab test raft-log --scenario figure-8 -- python3 node.py
+cp raft.py node.py
+solved flotilla lab test raft-log --scenario figure-8 -- python3 node.py slow=2
 
 ## own-raft-persistence
 flotilla lab starter >node.py
