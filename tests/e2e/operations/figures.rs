@@ -274,12 +274,14 @@ async fn slow_requests_are_named() {
     let node = &cluster.nodes()[0];
     let mut wire = Connection::open(node.http()).await;
     let head = format!(
-        "PUT /v1/kv/late HTTP/1.1\r\nhost: {}\r\nflotilla-request-id: {ID}\r\ncontent-length: 2\r\n\r\na",
+        "PUT /v1/kv/late HTTP/1.1\r\nhost: {}\r\nflotilla-request-id: {ID}\r\ncontent-length: 2\r\nexpect: 100-continue\r\n\r\n",
         node.http()
     );
     wire.write(head.as_bytes()).await;
+    // The node's clock starts when it reads the head, which a busy node does late.
+    assert_eq!(wire.status().await, 100);
     tokio::time::sleep(Duration::from_millis(60)).await;
-    wire.write(b"b").await;
+    wire.write(b"ab").await;
     assert_eq!(wire.status().await, 201);
     let line = until_some("the log names it", async || {
         node.log()
