@@ -34,7 +34,7 @@ const TERMS: &str = "client and server, RPC, key-value store, sharding, consiste
     Spark, Storm, Lambda architecture, stream processing, distributed file system, log aggregation, cron, chat, web server, \
     key/value server, Raft 3A, Raft 3B, Raft 3C, Raft 3D, fault-tolerant key/value service, sharded key/value service";
 
-/// Every page is short, has the same parts, and is in the index, which has every term. `architecture.rs` checks the links.
+/// Every page is short, has the same parts, and is in the index, which has every term. `repository/manual.rs` checks the links.
 #[test]
 fn the_pages_are_short_complete_and_indexed() {
     let (names, index) = (page_names(), read(&path("README")));
