@@ -1,7 +1,7 @@
 //! The scenario `basic` of each step. It works with any number of nodes, and only cuts them off and restarts them.
 
 use super::cluster::{RaftCluster, is_leader, term};
-use super::key_value;
+use super::{BASIC, cite_rule, key_value};
 use crate::history::node_id;
 use crate::verdict::{Verdict, Violation};
 use crate::workload::RaftStep;
@@ -119,7 +119,10 @@ async fn check_compaction(cluster: &mut RaftCluster<'_, '_>) -> Result<(), Verdi
         );
         return Err(Violation::new("log not compacted", explanation).into());
     }
-    cluster.commit_everywhere().await?;
+    let rule = "A leader sends its snapshot to a follower that needs discarded entries, and the follower resets its state machine \
+                from it (section 7, figure 13).";
+    cluster.commit_everywhere().await.map_err(|verdict| cite_rule(verdict, BASIC, Some(rule)))?;
     cluster.restart_all().await?;
-    cluster.commit_everywhere().await
+    let rule = "A node saves a snapshot, with its last index and term, before it discards the entries in it (section 7).";
+    cluster.commit_everywhere().await.map_err(|verdict| cite_rule(verdict, BASIC, Some(rule)))
 }

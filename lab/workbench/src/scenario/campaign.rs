@@ -99,7 +99,10 @@ async fn campaign(
     voters: &[usize],
 ) -> Directed<Option<NodeStatus>> {
     let deadline = director.deadline();
-    let before = director.statuses().await?.swap_remove(candidate);
+    let mut statuses = director.statuses().await?;
+    // Even if it steps down in a moment, a leader leaves messages that would repair the candidate's log.
+    require(voters.iter().all(|voter| !statuses[*voter].is_leader))?;
+    let before = statuses.swap_remove(candidate);
     let has_won = |status: &NodeStatus| status.is_leader && (!before.is_leader || status.term > before.term);
     let (mut term, mut term_began) = (before.term, director.cluster.now());
     voters.iter().for_each(|voter| director.discard(*voter, candidate));
@@ -169,7 +172,12 @@ async fn teach_term(
 }
 
 /// Whether `node` has asked for votes since `mark`. Otherwise it would have written only to `partner`, which it answers.
-fn has_campaigned(director: &mut Director<'_, '_>, mark: RecordingMark, node: usize, partner: usize) -> bool {
+pub(super) fn has_campaigned(
+    director: &mut Director<'_, '_>,
+    mark: RecordingMark,
+    node: usize,
+    partner: usize,
+) -> bool {
     let mut others = director.cluster.nodes().filter(|other| *other != partner);
     others.any(|other| !director.recording().sent_since(mark, node, other).is_empty())
 }

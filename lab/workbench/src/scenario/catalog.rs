@@ -17,8 +17,10 @@ pub(super) struct DirectedScenario {
 
 /// A scenario comes before those that the breach of its rule could also fail, so that the report cites the right rule.
 const SCENARIOS: &[DirectedScenario] = &[
+    scenario(Election, "higher-term", 3, |it| Box::pin(voting::higher_term(it))),
     scenario(Election, "split-vote", 3, |it| Box::pin(voting::split_vote(it))),
     scenario(Election, "late-vote", 3, |it| Box::pin(voting::late_vote(it))),
+    scenario(Election, "late-candidate", 3, |it| Box::pin(voting::late_candidate(it))),
     scenario(Election, "repeated-vote", 5, |it| Box::pin(voting::repeated_vote(it))),
     scenario(Log, "late-ack", 3, |it| Box::pin(commitment::late_ack(it))),
     scenario(Log, "bare-heartbeat", 3, |it| Box::pin(commitment::bare_heartbeat(it))),
@@ -32,6 +34,7 @@ const SCENARIOS: &[DirectedScenario] = &[
     scenario(Persistence, "restarted-follower", 3, |it| Box::pin(durability::restarted_follower(it))),
     scenario(Compaction, "late-snapshot", 3, |it| Box::pin(snapshots::late_snapshot(it))),
     scenario(Compaction, "overtaken-snapshot", 3, |it| Box::pin(snapshots::overtaken_snapshot(it))),
+    scenario(KeyValue, "early-read", 3, |it| Box::pin(key_value::early_read(it))),
     scenario(KeyValue, "early-retry", 3, |it| Box::pin(key_value::early_retry(it))),
 ];
 

@@ -160,8 +160,27 @@ impl<'d, 'r> RaftCluster<'d, 'r> {
             isolated.contains(&status.node)
                 || status.reply().is_some_and(|it| it["applied"].as_u64() >= Some(position))
         };
-        let violation = Violation::new("follower left behind", problem);
-        self.await_statuses(violation, |statuses| statuses.iter().all(has_applied).then_some(())).await
+        let deadline = self.now() + self.driver.settings.convergence_timeout;
+        let mut proposed_in_term = None;
+        loop {
+            let is_last_round = self.now() >= deadline;
+            let statuses = self.statuses().await?;
+            if statuses.iter().all(has_applied) {
+                return Ok(());
+            }
+            if is_last_round {
+                return Err(self.time_out(Violation::new("follower left behind", problem), &statuses));
+            }
+            // A new leader without a no-op learns what is committed only with a command of its own term (section 5.4.2).
+            let is_unaware =
+                |it: &&Operation| is_leader(it) && !has_applied(it) && term(it) > proposed_in_term;
+            if let Some(leader) = statuses.iter().find(is_unaware) {
+                proposed_in_term = term(leader);
+                let request = self.next_request();
+                self.send_timed(vec![(leader.node, request, Duration::ZERO)]).await?;
+            }
+            self.pause().await?;
+        }
     }
 
     pub async fn statuses(&mut self) -> Result<Vec<Operation>, Verdict> {
@@ -196,7 +215,7 @@ impl<'d, 'r> RaftCluster<'d, 'r> {
         Ok(self.send_until_served(|_| vec![request.clone()]).await?.remove(0))
     }
 
-    /// Sends a request to a node that is cut off, and lets the others commit a batch. Returns it if it was served meanwhile.
+    /// Sends a request to a node, and lets the connected nodes commit a batch. Returns the request if it was served meanwhile.
     pub async fn probe_during_commit(
         &mut self,
         node: usize,

@@ -1,7 +1,9 @@
 //! The scenarios of `raft-kv`. They repeat each write until it is acknowledged, so they always know the key's value.
 
+use super::campaign::elect;
 use super::cluster::RaftCluster;
 use super::director::{Directed, Director, require};
+use super::{BASIC, cite_rule};
 use crate::history::{Operation, node_id};
 use crate::verdict::{Verdict, Violation};
 use serde_json::{Value, json};
@@ -29,9 +31,15 @@ pub(super) async fn check(cluster: &mut RaftCluster<'_, '_>) -> Result<(), Verdi
             "{} answered a read after another leader had taken over. Put reads through the log too.",
             node_id(old_leader)
         );
-        return Err(cluster.fail(Violation::new("stale read", explanation), [&latest, &stale]));
+        let verdict = cluster.fail(Violation::new("stale read", explanation), [&latest, &stale]);
+        let rule =
+            "Before it answers a read, a leader confirms with a majority that it still leads (section 8).";
+        return Err(cite_rule(verdict, BASIC, Some(rule)));
     }
-    check_retries(cluster, &originals, &latest).await?;
+    let rule = "The state machine keeps each client's last sequence number and reply, and executes no request twice (section 8).";
+    check_retries(cluster, &originals, &latest)
+        .await
+        .map_err(|verdict| cite_rule(verdict, BASIC, Some(rule)))?;
 
     cluster.heal();
     for _ in 0..FILLING_BATCHES {
@@ -39,7 +47,40 @@ pub(super) async fn check(cluster: &mut RaftCluster<'_, '_>) -> Result<(), Verdi
     }
     cluster.restart_all().await?;
     check_value(cluster, &latest, 4).await?;
-    check_retries(cluster, &originals, &latest).await
+    let rule =
+        "A snapshot holds the whole state machine, and so the clients' sessions too (sections 7 and 8).";
+    check_retries(cluster, &originals, &latest).await.map_err(|verdict| cite_rule(verdict, BASIC, Some(rule)))
+}
+
+/// A read reaches a new leader that has the last write, but has not learned that it is committed.
+pub(super) async fn early_read(director: &mut Director<'_, '_>) -> Directed {
+    let [old_leader, leader, voter] = director.start().await?;
+    director.isolate(&[voter]);
+    let write = json!({"type": "write", "key": KEY, "value": 1, "client": "ada", "sequence": 1});
+    let write = director.cluster.execute(write).await?;
+    require(write.node == old_leader && write.reply().is_some())?;
+    director.narrate("{} committed a write with {}", &[old_leader, leader]);
+    director.cluster.isolate_all();
+    elect(director, leader, &[voter]).await?;
+    let elected = director.statuses().await?.swap_remove(leader);
+    require(elected.is_leader)?;
+
+    director.rule = Some(
+        "A new leader answers no read until it has committed an entry of its own term, because only then does it know what is \
+         committed (section 8).",
+    );
+    // The voter lacks the write, so its first reply confirms the leader without committing anything. The read precedes that reply.
+    director.isolate(&[old_leader]);
+    director.narrate("{} got a read", &[leader]);
+    let read = director.cluster.probe_during_commit(leader, read_request()).await?;
+    if let Some(read) = read.filter(|read| value_of(read) != Some(1)) {
+        let explanation =
+            format!("{} answered a read without a write that was acknowledged before it.", node_id(leader));
+        return Err(director.fail("stale read", explanation, &[&write, &read]));
+    }
+    // A node may refuse or delay that read, and a pass needs one that succeeded.
+    check_value(&mut director.cluster, &write, 1).await?;
+    require(director.statuses().await?[leader].term == elected.term)
 }
 
 /// A retry reaches the leader before the original is applied, with another client's request between the two.

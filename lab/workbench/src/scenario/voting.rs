@@ -1,12 +1,38 @@
 //! Directed scenarios for Election Safety. The voter is the first leader, because a leader has no election timer that could
 //! spoil the order of events.
 
-use super::campaign::await_candidates;
+use super::campaign::{await_candidates, has_campaigned};
 use super::director::{Directed, Director, NodeStatus, require};
 use crate::history::node_id;
 
 /// A restarted candidate gets a lead over its voter of this part of an election, so that its timer usually fires first.
 const HEAD_START_DIVISOR: u32 = 2;
+
+/// A leader gets the request of a candidate of the next term.
+pub(super) async fn higher_term(director: &mut Director<'_, '_>) -> Directed {
+    let [voter, candidate, _] = director.start().await?;
+    director.rule =
+        Some("A node that sees a higher term adopts it, and becomes a follower (figure 2, all servers).");
+    director.isolate_all_under(voter).await?;
+    let term = await_candidates(director, voter, &[candidate]).await?;
+    let request = director.await_held(candidate, voter).await?;
+    director.narrate("{} asked {}", &[candidate, voter]);
+    director.exchange(&request).await?;
+    let winner = director.settle(candidate, |status| status.is_leader).await?;
+    let status = director.settle(voter, |status| status.term >= term && !status.is_leader).await?;
+    if status.term >= term {
+        check_defeat(director, &status, "it has received no vote for")?;
+    } else if winner.is_leader {
+        let explanation = format!(
+            "{} voted in term {}, but stays in term {}. It can still help a replaced leader to commit.",
+            node_id(voter),
+            winner.term,
+            status.term
+        );
+        return Err(director.fail("term not adopted", explanation, &[&winner.operation, &status.operation]));
+    }
+    require(winner.is_leader)
+}
 
 /// Two candidates of one term ask each other and the same voter.
 pub(super) async fn split_vote(director: &mut Director<'_, '_>) -> Directed {
@@ -56,6 +82,42 @@ pub(super) async fn late_vote(director: &mut Director<'_, '_>) -> Directed {
     director.replay(&vote)?;
     let status = director.settle(candidate, |status| status.is_leader).await?;
     check_defeat(director, &status, "no other node has heard of")
+}
+
+/// A candidate's request reaches a voter that is in a later term, and has not voted in that one.
+pub(super) async fn late_candidate(director: &mut Director<'_, '_>) -> Directed {
+    let [voter, candidate, ahead] = director.start().await?;
+    director.rule = Some("A node refuses a vote request from a term below its own (figure 2, RequestVote).");
+    director.isolate(&[ahead]);
+    let term = await_candidates(director, voter, &[ahead]).await?;
+    director.await_status(ahead, |status| status.term > term).await?;
+    director.cluster.isolate_all();
+    let statuses = director.statuses().await?;
+    require(statuses[voter].is_leader && statuses[voter].term < term && statuses[candidate].term < term)?;
+    // The voter would refuse a last acknowledgement, and so end the candidacy before its vote arrives.
+    director.discard(candidate, voter);
+    await_candidates(director, voter, &[candidate]).await?;
+    let request = director.await_held(candidate, voter).await?;
+    let mark = director.recording().mark();
+    require(director.statuses().await?[candidate].term == term)?;
+
+    // The refusal of a heartbeat teaches the voter the later term. A request of `ahead` would take its vote too.
+    let heartbeats = director.await_held(voter, ahead).await?;
+    director.exchange(&heartbeats).await?;
+    let later_term = director.settle(voter, |status| status.term > term).await?.term;
+    require(later_term > term && !has_campaigned(director, mark, ahead, voter))?;
+    director.narrate(
+        &format!("{{}} learned of term {later_term} from {{}}, and then got the request of {{}}"),
+        &[voter, ahead, candidate],
+    );
+    director.exchange(&request).await?;
+    let statuses = director.statuses().await?;
+    let was_in_time = !has_campaigned(director, mark, candidate, voter);
+    let status = director.settle(candidate, |status| status.is_leader).await?;
+    if status.term == term {
+        check_defeat(director, &status, "its only voter had already left")?;
+    }
+    require(was_in_time && statuses[voter].term == later_term)
 }
 
 /// One vote arrives several times, among five nodes.

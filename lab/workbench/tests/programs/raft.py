@@ -2,7 +2,8 @@
 """A Raft node for the raft-* workloads and lin-kv.
 
 It is correct unless an argument names a flaw. These arguments choose other correct designs: pre-vote, without-no-op,
-small-batches, bare-heartbeats and cannot-stall. The argument slow=N stretches its timers for a busy machine.
+small-batches, bare-heartbeats, read-index, resigns and cannot-stall. The argument slow=N stretches its timers for a
+busy machine.
 """
 
 import copy
@@ -25,7 +26,14 @@ ELECTION_SECONDS = 0.25 * SLOWDOWN
 SNAPSHOT_ENTRIES = 10
 BATCH_ENTRIES = 2 if "small-batches" in OPTIONS else None
 # For each type of message, the flaw that accepts it from an older term.
-OLDER_TERM_FLAWS = {"append_entries": "old-appends", "vote": "old-votes", "matched": "old-acks"}
+OLDER_TERM_FLAWS = {
+    "append_entries": "old-appends",
+    "request_vote": "old-requests",
+    "vote": "old-votes",
+    "matched": "old-acks",
+}
+# With resigns, a leader steps down when it has answered this many commands, before it announces their commit.
+RESIGNATION_POSITION = 4
 
 
 @dataclass
@@ -120,6 +128,10 @@ class Node:
         self.next_index: dict[str, int] = {}
         self.match_index: dict[str, int] = {}
         self.waiting: dict[int, Json] = {}
+        # With read-index: each read waits until a majority has answered an append of its round or a later one.
+        self.reads: list[tuple[int, Json]] = []
+        self.round = 0
+        self.answered_round: dict[str, int] = {}
         self.outbox: list[Json] = []
         self.load_snapshot()
         self.postpone_election()
@@ -193,18 +205,25 @@ class Node:
         if sender not in self.peers:
             self.serve(message)
             return
-        if body["term"] > self.state.term:
-            if self.role == "leader":
-                self.postpone_election()
-            self.role, self.state.term, self.state.vote = "follower", body["term"], None
-            while self.waiting:
-                self.reply(self.waiting.popitem()[1], error(13))
+        if body["term"] > self.state.term and not ("votes-in-own-term" in OPTIONS and body["type"] == "request_vote"):
+            self.state.term, self.state.vote = body["term"], None
+            if self.role != "leader" or "leader-stays" not in OPTIONS:
+                self.step_down()
         if body["type"] == "newer_term":
             return
         if body["term"] < self.state.term and OLDER_TERM_FLAWS.get(body["type"]) not in OPTIONS:
             self.send(sender, type="newer_term")
         else:
             getattr(self, "on_" + body["type"])(sender, body)
+
+    def step_down(self) -> None:
+        if self.role == "leader":
+            self.postpone_election()
+        self.role = "follower"
+        while self.waiting:
+            self.reply(self.waiting.popitem()[1], error(13))
+        while self.reads:
+            self.reply(self.reads.pop()[1], error(11))
 
     def serve(self, request: Json) -> None:
         kind = request["body"]["type"]
@@ -218,6 +237,10 @@ class Node:
             self.reply(request, self.machine.sessions[request["body"]["client"]][1])
         elif kind == "read" and "local-reads" in OPTIONS:
             self.reply(request, self.machine.execute(request["body"]))
+        elif kind == "read" and "read-index" in OPTIONS and self.role == "leader":
+            self.round, self.deadline = self.round + 1, 0
+            self.reads.append((self.round, request))
+            self.answer_reads()
         elif "early-reply" in OPTIONS:
             machine = copy.deepcopy(self.machine)
             for entry in self.state.after(self.commit_index):
@@ -230,6 +253,14 @@ class Node:
             self.append(request["body"])
         else:
             self.reply(request, error(11))
+
+    def answer_reads(self) -> None:
+        if not self.state.has(self.commit_index, self.state.term) and "reads-before-commit" not in OPTIONS:
+            return
+        confirmed = sorted([self.round, *self.answered_round.values()])[-self.majority]
+        while self.reads and (self.reads[0][0] <= confirmed or "unconfirmed-reads" in OPTIONS):
+            request = self.reads.pop(0)[1]
+            self.reply(request, self.machine.execute(request["body"]))
 
     def is_recent(self, recency: list[int]) -> bool:
         """Whether a candidate's log, given by its last term and index, deserves a vote."""
@@ -253,20 +284,22 @@ class Node:
 
     def on_request_vote(self, candidate: str, body: Json) -> None:
         is_free = self.state.vote in (None, candidate) or ("votes-twice" in OPTIONS and self.role == "follower")
-        if is_free and self.is_recent(body["recency"]):
+        if (is_free or body["term"] > self.state.term) and self.is_recent(body["recency"]):
             self.state.vote = candidate
             self.postpone_election()
-            self.send(candidate, type="vote")
+            self.send(candidate, type="vote", term=body["term"])
 
     def on_vote(self, voter: str, _body: Json) -> None:
         if voter not in self.votes or "counts-repeated-votes" in OPTIONS:
             self.votes.append(voter)
-        if self.role == "candidate" and (len(self.votes) >= self.majority or "no-votes" in OPTIONS):
+        quorum = self.majority - 1 if "wins-with-minority" in OPTIONS else self.majority
+        if self.role == "candidate" and (len(self.votes) >= quorum or "no-votes" in OPTIONS):
             self.role = "leader"
             if "leader-drops-entries" in OPTIONS:
                 del self.state.log[self.commit_index - self.state.snapshot_index + 1 :]
             self.next_index = dict.fromkeys(self.peers, self.state.last_index() + 1)
             self.match_index = dict.fromkeys(self.peers, 0)
+            self.answered_round = dict.fromkeys(self.peers, 0)
             if OPTIONS.isdisjoint(["no-votes", "without-no-op"]):
                 self.append({"type": "no-op"})
             self.deadline = 0
@@ -285,6 +318,7 @@ class Node:
             "previous": [index, state.entry(index)["term"]],
             "snapshot": state.snapshot if needs_snapshot else None,
             "commit": self.commit_index,
+            "round": self.round,
         }
         entries = [] if needs_snapshot else state.after(index)[:BATCH_ENTRIES]
         if entries and "bare-heartbeats" in OPTIONS:
@@ -302,10 +336,13 @@ class Node:
             state.compact(index, term, body["snapshot"])
             if "snapshot-drops-log" in OPTIONS:
                 del state.log[1:]
-            self.load_snapshot()
+            if "snapshot-not-loaded" in OPTIONS:
+                self.commit_index = index
+            else:
+                self.load_snapshot()
         if not state.has(index, term) and not ("ignores-previous-term" in OPTIONS and index <= state.last_index()):
             # Committed entries match those of every leader.
-            self.send(leader, type="refused", index=self.commit_index)
+            self.send(leader, type="refused", index=self.commit_index, round=body["round"])
             return
         if "always-truncates" in OPTIONS and index >= state.snapshot_index:
             del state.log[index - state.snapshot_index + 1 :]
@@ -313,7 +350,7 @@ class Node:
             index += 1
             self.store(index, entry)
         self.commit(min(body["commit"], state.last_index() if "commits-unmatched" in OPTIONS else index))
-        self.send(leader, type="matched", index=index)
+        self.send(leader, type="matched", index=index, round=body["round"])
 
     def store(self, index: int, entry: Json) -> None:
         state, offset = self.state, index - self.state.snapshot_index
@@ -324,6 +361,7 @@ class Node:
     def on_refused(self, follower: str, body: Json) -> None:
         if self.role == "leader":
             self.next_index[follower] = min(body["index"], self.state.last_index()) + 1
+            self.confirm_round(follower, body["round"])
 
     def on_matched(self, follower: str, body: Json) -> None:
         if self.role == "leader":
@@ -333,6 +371,11 @@ class Node:
                 index = self.state.last_index()
             self.match_index[follower] = max(self.match_index[follower], index)
             self.advance_commit()
+            self.confirm_round(follower, body["round"])
+
+    def confirm_round(self, follower: str, answered: int) -> None:
+        self.answered_round[follower] = max(self.answered_round[follower], answered)
+        self.answer_reads()
 
     def advance_commit(self) -> None:
         quorum = self.majority - 1 if "commits-on-minority" in OPTIONS else self.majority
@@ -347,6 +390,9 @@ class Node:
             fields = self.machine.apply(entry["request"])
             if request := self.waiting.pop(self.commit_index, None):
                 self.reply(request, fields)
+                if "resigns" in OPTIONS and fields.get("position") == RESIGNATION_POSITION:
+                    self.step_down()
+                    self.deadline += 2 * ELECTION_SECONDS
             if self.commit_index - self.state.snapshot_index >= SNAPSHOT_ENTRIES and "no-snapshots" not in OPTIONS:
                 self.state.compact(self.commit_index, entry["term"], asdict(self.machine))
 

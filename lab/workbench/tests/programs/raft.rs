@@ -52,6 +52,8 @@ async fn each_step_can_be_passed_by_other_designs() {
     let cases = [
         ("raft-log", "without-no-op"),
         ("raft-log", "pre-vote small-batches bare-heartbeats"),
+        ("raft-log --scenario basic", "without-no-op resigns"),
+        ("raft-kv --scenario early-read", "read-index"),
         ("raft-election --scenario split-vote", "pre-vote"),
         ("raft-persistence --scenario restarted-follower", "cannot-stall"),
     ];
@@ -67,15 +69,12 @@ async fn each_step_can_be_passed_by_other_designs() {
 /// A node that breaks a rule fails. Where it has several symptoms, timing decides which shows first.
 #[tokio::test]
 async fn unsafe_nodes_fail_their_step() {
-    let cases: [(&str, &str, &[&str]); 9] = [
+    let cases: [(&str, &str, &[&str]); 6] = [
         ("raft-election", "no-votes", &["two leaders", "leader without majority"]),
         ("raft-log", "early-reply", &["commit without majority", "lost command", "follower left behind"]),
         ("raft-persistence", "no-disk", &["term went back", "two leaders", "lost command"]),
         ("raft-persistence", "log-not-saved", &["lost command"]),
         ("raft-compaction", "no-snapshots", &["log not compacted"]),
-        ("raft-compaction", "snapshot-not-saved", &["lost command", "moved command"]),
-        ("raft-kv", "no-sessions", &["executed twice", "request refused"]),
-        ("raft-kv", "sessions-not-saved", &["executed twice"]),
         ("raft-kv", "local-reads", &["stale read", "lost write"]),
     ];
     let check = async |(step, flaw, faults): (&str, &str, &[&str])| {

@@ -1,4 +1,4 @@
-//! Each safety rule of the Raft paper has a node that breaks it, and a directed scenario that fails that node and cites the rule.
+//! Each safety rule of the Raft paper has a node that breaks it, and a scenario that fails that node and cites the rule.
 
 use super::raft::{HANG_TIMEOUT, run_step};
 use super::{DOUBLINGS_MAX, LANES};
@@ -28,10 +28,14 @@ async fn check_rules(workload: &str, cases: &[Case]) {
 #[tokio::test]
 async fn wrong_votes_are_found() {
     let cases = [
+        ("higher-term", "leader-stays", "becomes a follower"),
+        ("higher-term", "votes-in-own-term", "a higher term adopts it"),
         ("split-vote", "votes-twice", "at most one candidate per term"),
         ("split-vote", "own-vote-forgotten", "has voted for itself"),
         ("split-vote", "heartbeat-clears-vote without-no-op", "Only a higher term clears"),
         ("late-vote", "old-votes", "votes of its current term"),
+        ("late-candidate", "old-requests", "a term below its own"),
+        ("repeated-vote --nodes 5", "wins-with-minority", "votes of a majority"),
         ("repeated-vote --nodes 5", "counts-repeated-votes", "different nodes"),
     ];
     check_rules("raft-election", &cases).await;
@@ -79,11 +83,19 @@ async fn forgotten_state_is_found() {
 }
 
 #[tokio::test]
-async fn wrong_snapshots_and_retries_are_found() {
+async fn wrong_snapshots_reads_and_retries_are_found() {
     let snapshots = [
+        ("basic", "snapshot-not-loaded", "resets its state machine"),
+        ("basic", "snapshot-not-saved", "saves a snapshot"),
         ("late-snapshot", "installs-old-snapshots", "ignores a snapshot"),
         ("overtaken-snapshot", "snapshot-drops-log", "keeps the entries after"),
     ];
-    let retries = [("early-retry", "sessions-on-arrival", "when it applies an entry")];
-    tokio::join!(check_rules("raft-compaction", &snapshots), check_rules("raft-kv", &retries));
+    let requests = [
+        ("basic", "read-index unconfirmed-reads", "that it still leads"),
+        ("basic", "no-sessions", "executes no request twice"),
+        ("basic", "sessions-not-saved", "sessions too"),
+        ("early-read", "read-index reads-before-commit", "an entry of its own term"),
+        ("early-retry", "sessions-on-arrival", "when it applies an entry"),
+    ];
+    tokio::join!(check_rules("raft-compaction", &snapshots), check_rules("raft-kv", &requests));
 }
