@@ -176,7 +176,7 @@ fn require_stopped_nodes(plan: &ClusterPlan) -> Result<(), Failure> {
     for address in plan.http_addresses() {
         if address.to_socket_addrs().is_ok_and(|mut sockets| sockets.any(accepts)) {
             return Err(Failure::Failed(format!(
-                "the node at {address} still answers: --recreate is for a cluster that has lost all disks; if so, stop its nodes"
+                "the node at {address} still answers: --recreate is for a cluster that has lost most or all disks; if so, stop its nodes"
             )));
         }
     }

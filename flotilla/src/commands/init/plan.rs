@@ -57,7 +57,7 @@ pub(super) struct ClusterPlanArgs {
     /// Forget a machine after `flotilla node delete`; if it is added again, its node gets a new id
     #[arg(long, value_name = "HOST", value_parser = parse_machine, conflicts_with = "add")]
     remove: Option<String>,
-    /// After the loss of all disks, found an empty cluster on the HOSTs, with the same authority, options and admin's token
+    /// After the loss of most or all disks, found an empty cluster on the HOSTs, with the same authority, options and admin's token
     #[arg(long, requires = "hosts", conflicts_with_all = ["add", "remove"])]
     pub(super) recreate: bool,
 }
@@ -107,7 +107,7 @@ impl ClusterPlanArgs {
             let (name, hosts, port) = (&plan.cluster, plan.founders.join(" "), plan.port);
             return refuse(format!(
                 "the folder holds the cluster {name}, founded on {hosts} at port {port}: --add adds a machine; if the cluster \
-                 never ran or has lost all disks, --recreate founds it on other machines; for another port, delete \
+                 never ran or has lost its disks, --recreate founds it on other machines; for another port, delete \
                  its folder and its profile"
             ));
         }
