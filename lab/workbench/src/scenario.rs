@@ -14,6 +14,7 @@ mod cluster;
 mod commitment;
 mod director;
 mod durability;
+mod journal;
 mod key_value;
 mod replication;
 mod snapshots;
@@ -28,21 +29,14 @@ use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgMatches};
 use cluster::RaftCluster;
 use director::{Director, Interruption};
+use journal::{BASIC, cite_rule};
+
+pub(crate) use journal::ScenarioJournal;
 
 const FLAG: &str = "scenario";
-const BASIC: &str = "basic";
 
 /// How often a directed scenario starts before the workbench gives it up.
 const ATTEMPTS_MAX: usize = 8;
-
-/// What the scenarios of a run have to report besides the verdict.
-#[derive(Default)]
-pub(crate) struct ScenarioJournal {
-    /// A line for each fault. A directed scenario that passed leaves only one.
-    pub stages: Vec<String>,
-    /// A sentence for each scenario that tested nothing.
-    pub notes: Vec<String>,
-}
 
 /// `--scenario`, with the names of the step's scenarios.
 pub(crate) fn flag(step: RaftStep) -> Arg {
@@ -107,12 +101,4 @@ async fn direct(
         }
     }
     Ok(Some(format!("the nodes' timers spoiled its order of events {ATTEMPTS_MAX} times")))
-}
-
-fn cite_rule(mut verdict: Verdict, name: &str, rule: Option<&str>) -> Verdict {
-    if let (Verdict::Fail(violation), Some(rule)) = (&mut verdict, rule) {
-        violation.explanation +=
-            &format!("\n\nThe scenario {name} tests this rule of the Raft paper:\n{rule}");
-    }
-    verdict
 }

@@ -1,7 +1,8 @@
 //! The scenario `basic` of each step. It works with any number of nodes, and only cuts them off and restarts them.
 
 use super::cluster::{RaftCluster, is_leader, term};
-use super::{BASIC, cite_rule, key_value};
+use super::journal::{BASIC, cite_rule};
+use super::key_value;
 use crate::history::node_id;
 use crate::verdict::{Verdict, Violation};
 use crate::workload::RaftStep;

@@ -2,7 +2,7 @@
 //!
 //! Every wait ends after `--convergence-timeout`, with an attempt that began after that time.
 
-use super::ScenarioJournal;
+use super::journal::ScenarioJournal;
 use crate::clients::Invocation;
 use crate::data_directories::DataDirectories;
 use crate::history::{Operation, node_id};

@@ -3,7 +3,7 @@
 use super::campaign::elect;
 use super::cluster::RaftCluster;
 use super::director::{Directed, Director, require};
-use super::{BASIC, cite_rule};
+use super::journal::{BASIC, cite_rule};
 use crate::history::{Operation, node_id};
 use crate::verdict::{Verdict, Violation};
 use serde_json::{Value, json};
