@@ -100,12 +100,15 @@ async function belowPrefix(t, node) {
     await tab.page.context().close();
   }
   assert.ok(linked.size > pages.length, `only ${linked.size} links were found`);
+  // The etcd page links to its tree, which the endpoint creates only for its first client.
+  await eventually(async () => assert.ok((await fetch(`${node}/v1/trees/etcd`, { method: "PUT", body: "{}" })).ok));
+  const missing = [];
   for (const link of linked) {
     const response = await fetch(link);
     await response.body?.cancel();
-    assert.notEqual(response.status, 404, link);
+    if (response.status === 404) missing.push(link);
   }
-  assert.deepEqual([front.strays, faults], [[], []]);
+  assert.deepEqual([missing, front.strays, faults], [[], [], []]);
 }
 
 /** Runs in the page. */

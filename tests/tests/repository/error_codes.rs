@@ -53,7 +53,12 @@ fn returned_codes() -> BTreeSet<String> {
         .chain(literals(between(&wire, "fn name", "\n    }")));
     let mut codes = BTreeSet::from_iter(listed.chain([EXTRACTOR_CODE]).map(str::to_owned));
     for path in files(root(), ".rs") {
-        if !path.strip_prefix(root()).unwrap().iter().any(|part| part == "tests" || part == "examples") {
+        if !path
+            .strip_prefix(root())
+            .expect("a file of the repository")
+            .iter()
+            .any(|part| part == "tests" || part == "examples")
+        {
             codes.extend(codes_in_source(&read(path)));
         }
     }
