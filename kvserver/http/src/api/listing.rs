@@ -19,7 +19,7 @@ use http_routes::{ParameterDoc, Problem, ResponseDoc, RouteDoc};
 use hyper::StatusCode;
 use kvserver_machine::ScanProjection;
 use proto::request::SessionlessBatch;
-use proto::{FailureOutcome, Right};
+use proto::{Consistency, FailureOutcome, Right};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -147,7 +147,15 @@ async fn list_keys(context: RequestContext<'_>) -> Result<Response, Problem> {
 
 async fn read_page(context: &RequestContext<'_>) -> Result<Response, Problem> {
     let (server, query) = (context.server, context.parse_query()?);
-    let consistency = parameters::parse_consistency(&query)?;
+    let consistency = match parameters::parse_consistency(&query)? {
+        // A follower's read sees every acknowledged write, and so those that the tokens name.
+        Consistency::Stale { .. }
+            if !parameters::parse_write_tokens(&context.head.headers, &query)?.is_empty() =>
+        {
+            Consistency::Follower
+        }
+        consistency => consistency,
+    };
     let keys_only = query.parse_bool_param("keys-only")?;
     let limit = query.number("limit", 1, LIMIT_MAX)?.unwrap_or(LIMIT_DEFAULT);
     let [prefix, start] = ["prefix", "start"].map(|name| query.param_bytes(name).unwrap_or_default());

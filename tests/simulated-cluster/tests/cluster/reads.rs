@@ -3,6 +3,7 @@
 use crate::fleet::{Fleet, eventually};
 use crate::http_client::Answer;
 use crate::settings::{Settings, others};
+use reqwest::Method;
 
 fn lag_ms(answer: &Answer) -> u64 {
     answer.header("flotilla-lag-ms").unwrap_or_else(|| panic!("{answer:?}")).parse().unwrap()
@@ -39,7 +40,13 @@ async fn a_cut_off_follower_knows_its_lag() {
     })
     .await;
     fleet.partition(&[follower]);
-    assert!(fleet.http_client(leader).put("k", "after").await.is_done());
+    let written = fleet.http_client(leader).put("k", "after").await;
+    assert!(written.is_done());
+    let token = [("flotilla-token", written.header("flotilla-token").unwrap())];
+    let list =
+        async || http_client.ask(Method::GET, "/v1/kv?consistency=stale&timeout=500", &token, "").await;
+    let listing = list().await;
+    assert!([503, 504].contains(&listing.status), "a listing misses its token's write: {listing:?}");
     for consistency in ["linearizable", "follower"] {
         let answer = http_client.get(&format!("/v1/kv/k?consistency={consistency}&timeout=500")).await;
         let (status, _, outcome) = answer.said();
@@ -66,6 +73,7 @@ async fn a_cut_off_follower_knows_its_lag() {
     })
     .await;
     fleet.all_ready().await;
+    assert!(list().await.text().contains("after"));
 }
 
 /// A replica that was restarted refuses stale reads until it holds again what it has shown before: its reader never
