@@ -80,6 +80,12 @@ pub(super) async fn overtaken_snapshot(director: &mut Director<'_, '_>) -> Direc
     let mut snapshot = director.await_held(leader, follower).await?;
     director.replay(&heartbeats)?;
     snapshot.extend(director.await_held(leader, follower).await?);
+    // A snapshot has the last command that it covers.
+    if !snapshot.iter().any(|message| compacted.iter().any(|command| message.mentions(command))) {
+        return Err(Interruption::Impossible(
+            "the leader sends no snapshot to a follower that is merely silent",
+        ));
+    }
 
     director.rule = Some(
         "If a follower's log has a snapshot's last entry, it keeps the entries after that one (figure 13).",

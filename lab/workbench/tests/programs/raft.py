@@ -2,8 +2,8 @@
 """A Raft node for the raft-* workloads and lin-kv.
 
 It is correct unless an argument names a flaw. These arguments choose other correct designs: pre-vote, without-no-op,
-small-batches, bare-heartbeats, read-index, resigns and cannot-stall. The argument slow=N stretches its timers for a
-busy machine.
+small-batches, bare-heartbeats, pipelining, read-index, resigns and cannot-stall. The argument slow=N stretches its
+timers for a busy machine.
 """
 
 import copy
@@ -324,6 +324,8 @@ class Node:
         if entries and "bare-heartbeats" in OPTIONS:
             self.send(peer, **heartbeat, entries=[])
         self.send(peer, **heartbeat, entries=entries)
+        if "pipelining" in OPTIONS:
+            self.next_index[peer] = index + len(entries) + 1
 
     def on_append_entries(self, leader: str, body: Json) -> None:
         state = self.state

@@ -99,3 +99,11 @@ async fn wrong_snapshots_reads_and_retries_are_found() {
     ];
     tokio::join!(check_rules("raft-compaction", &snapshots), check_rules("raft-kv", &requests));
 }
+
+/// A leader that pipelines its appends sends a silent follower no snapshot, so the scenario tests nothing and must not claim a pass.
+#[tokio::test]
+async fn a_scenario_without_its_snapshot_is_no_pass() {
+    let flags = "raft-compaction --scenario overtaken-snapshot";
+    let report = run_step(flags, "pipelining snapshot-drops-log", HANG_TIMEOUT).await;
+    assert_ne!(report["verdict"], "pass", "{report:#}");
+}
