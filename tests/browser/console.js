@@ -101,7 +101,8 @@ async function belowPrefix(t, node) {
   }
   assert.ok(linked.size > pages.length, `only ${linked.size} links were found`);
   // The etcd page links to its tree, which the endpoint creates only for its first client.
-  await eventually(async () => assert.ok((await fetch(`${node}/v1/trees/etcd`, { method: "PUT", body: "{}" })).ok));
+  const create = { method: "PUT", headers: { "content-type": "application/json" }, body: "{}" };
+  await eventually(async () => assert.ok((await fetch(`${node}/v1/trees/etcd`, create)).ok));
   const missing = [];
   for (const link of linked) {
     const response = await fetch(link);

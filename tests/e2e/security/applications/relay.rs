@@ -100,7 +100,8 @@ async fn a_program_reaches_the_cluster_through_the_relay() {
 
 /// A process's threads run on for a moment after SIGSTOP is sent.
 fn is_frozen(node: &Node) -> bool {
-    let mut threads = fs::read_dir(format!("/proc/{}/task", node.process_id())).unwrap().flatten();
+    let mut threads =
+        fs::read_dir(format!("/proc/{}/task", node.process_id())).expect("the node runs").flatten();
     threads
         .all(|thread| fs::read_to_string(thread.path().join("stat")).is_ok_and(|stat| stat.contains(") T ")))
 }
