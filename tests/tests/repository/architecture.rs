@@ -361,12 +361,14 @@ fn the_guide_shows_every_layer() {
     }
 }
 
-/// The files below a folder of the repository whose names end with `ending`, except build output.
+/// The files below a folder of the repository whose names end with `ending`, except build output and nodes' data.
 pub fn files(folder: &Path, ending: &str) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(folder).expect("a folder that can be read");
     let paths = entries.map(|entry| entry.expect("an entry that can be read").path());
     let inside = |path: PathBuf| match path.is_dir() {
-        true if ["target", ".git", "node_modules"].iter().any(|name| path.ends_with(name)) => Vec::new(),
+        true if ["target", ".git", ".flotilla", "node_modules"].iter().any(|name| path.ends_with(name)) => {
+            Vec::new()
+        }
         true => files(&path, ending),
         false => vec![path],
     };
