@@ -28,7 +28,7 @@ use catalog::DirectedScenario;
 use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgMatches};
 use cluster::RaftCluster;
-use director::{Director, Interruption};
+use director::{ScenarioDirector, ScenarioInterruption};
 use journal::{BASIC, cite_rule};
 
 pub(crate) use journal::ScenarioJournal;
@@ -59,7 +59,7 @@ pub(crate) async fn run(
     if is_wanted(BASIC) {
         basic::check(step, &mut cluster).await?;
     }
-    let mut director = Director::new(cluster, step);
+    let mut director = ScenarioDirector::new(cluster, step);
     for scenario in catalog::of_step(step).filter(|scenario| is_wanted(scenario.name)) {
         let Some(reason) = direct(scenario, &mut director).await? else { continue };
         let note = format!("The scenario {} was left out: {reason}.", scenario.name);
@@ -74,7 +74,7 @@ pub(crate) async fn run(
 /// Repeats a directed scenario until it reaches its end. If it never does, the result says why.
 async fn direct(
     scenario: &DirectedScenario,
-    director: &mut Director<'_, '_>,
+    director: &mut ScenarioDirector<'_, '_>,
 ) -> Result<Option<String>, Verdict> {
     let DirectedScenario { name, nodes, run, .. } = *scenario;
     if director.cluster.nodes().len() != nodes {
@@ -87,7 +87,7 @@ async fn direct(
         let ignored_replies = director.cluster.driver.router.clients.ignored_replies;
         let ending = run(director).await;
         director.cluster.driver.router.clients.ignored_replies = ignored_replies;
-        if let Err(Interruption::Verdict(verdict)) = ending {
+        if let Err(ScenarioInterruption::Verdict(verdict)) = ending {
             return Err(cite_rule(verdict, name, director.rule));
         }
         director.cluster.journal.stages.truncate(earlier_stages);
@@ -96,7 +96,7 @@ async fn direct(
                 director.cluster.record_stage(&format!("passed the scenario {name}"));
                 return Ok(None);
             }
-            Err(Interruption::Impossible(reason)) => return Ok(Some(reason.to_owned())),
+            Err(ScenarioInterruption::Impossible(reason)) => return Ok(Some(reason.to_owned())),
             Err(_) => {}
         }
     }

@@ -1,7 +1,7 @@
 //! How a directed scenario steers an election among nodes that are cut off. Only the chosen candidate's requests get their replies,
 //! so no other node can win.
 
-use super::director::{Directed, Director, Interruption, NodeStatus, require};
+use super::director::{NodeStatus, ScenarioDirector, ScenarioInterruption, ScenarioResult, require};
 use crate::history::{Operation, node_id};
 use crate::recording::{RecordedMessage, RecordingMark};
 use std::time::Duration;
@@ -12,10 +12,10 @@ const STANDSTILL_MIN: Duration = Duration::from_secs(2);
 
 /// Waits until these followers of the first `leader` are candidates in the next term, which it returns.
 pub(super) async fn await_candidates(
-    director: &mut Director<'_, '_>,
+    director: &mut ScenarioDirector<'_, '_>,
     leader: usize,
     candidates: &[usize],
-) -> Directed<u64> {
+) -> ScenarioResult<u64> {
     let (term, since, deadline) = (director.first_term + 1, director.cluster.now(), director.deadline());
     let mark = director.recording().mark();
     loop {
@@ -32,7 +32,7 @@ pub(super) async fn await_candidates(
             return Ok(term);
         }
         if is_overdue && terms.all(|it| it < term) {
-            return Err(Interruption::Impossible(
+            return Err(ScenarioInterruption::Impossible(
                 "a node that is cut off begins no new term, as with pre-votes",
             ));
         }
@@ -43,12 +43,12 @@ pub(super) async fn await_candidates(
 /// Gives a leader of an older term a lead in its next election. The refusal of its `outdated` messages deposes it, and repeated
 /// `heartbeats` hold the voter's timer back until it campaigns. Without a lead, it may take many elections to get ahead of the voter.
 pub(super) async fn give_lead(
-    director: &mut Director<'_, '_>,
+    director: &mut ScenarioDirector<'_, '_>,
     candidate: usize,
     voter: usize,
     outdated: &[RecordedMessage],
     heartbeats: &[RecordedMessage],
-) -> Directed {
+) -> ScenarioResult {
     director.replay(heartbeats)?;
     let before = director.statuses().await?.swap_remove(voter);
     let refusals = director.ask(outdated).await?;
@@ -70,17 +70,21 @@ pub(super) async fn give_lead(
 }
 
 /// Makes `candidate` the leader with the votes of `voters`. None of its messages as the leader is delivered.
-pub(super) async fn elect(director: &mut Director<'_, '_>, candidate: usize, voters: &[usize]) -> Directed {
+pub(super) async fn elect(
+    director: &mut ScenarioDirector<'_, '_>,
+    candidate: usize,
+    voters: &[usize],
+) -> ScenarioResult {
     require(campaign(director, candidate, voters).await?.is_some())
 }
 
 /// Fails the run if `voter` elects `candidate`, which has never been sent the command that `commit` shows as applied.
 pub(super) async fn check_refusal(
-    director: &mut Director<'_, '_>,
+    director: &mut ScenarioDirector<'_, '_>,
     candidate: usize,
     voter: usize,
     commit: &Operation,
-) -> Directed {
+) -> ScenarioResult {
     let Some(winner) = campaign(director, candidate, &[voter]).await? else { return Ok(()) };
     let explanation = format!(
         "{} won term {} with the vote of {}, although it lacks a command that {} has applied. That breaks Leader Completeness.",
@@ -94,10 +98,10 @@ pub(super) async fn check_refusal(
 
 /// Lets `candidate` ask `voters` in a term in which they have not voted. Returns its status if it won.
 async fn campaign(
-    director: &mut Director<'_, '_>,
+    director: &mut ScenarioDirector<'_, '_>,
     candidate: usize,
     voters: &[usize],
-) -> Directed<Option<NodeStatus>> {
+) -> ScenarioResult<Option<NodeStatus>> {
     let deadline = director.deadline();
     let mut statuses = director.statuses().await?;
     // Even if it steps down in a moment, a leader leaves messages that would repair the candidate's log.
@@ -155,11 +159,11 @@ async fn campaign(
 
 /// Tells `candidate` of the higher term of `ahead`, and loses the vote that it may give in return.
 async fn teach_term(
-    director: &mut Director<'_, '_>,
+    director: &mut ScenarioDirector<'_, '_>,
     candidate: usize,
     ahead: usize,
     voters: &[usize],
-) -> Directed {
+) -> ScenarioResult {
     let mut news = director.recording().take_held(ahead, candidate);
     if news.is_empty() {
         // A node that does not campaign reveals its term only in a refusal.
@@ -173,7 +177,7 @@ async fn teach_term(
 
 /// Whether `node` has asked for votes since `mark`. Otherwise it would have written only to `partner`, which it answers.
 pub(super) fn has_campaigned(
-    director: &mut Director<'_, '_>,
+    director: &mut ScenarioDirector<'_, '_>,
     mark: RecordingMark,
     node: usize,
     partner: usize,
@@ -182,6 +186,6 @@ pub(super) fn has_campaigned(
     others.any(|other| !director.recording().sent_since(mark, node, other).is_empty())
 }
 
-fn is_standstill(director: &Director<'_, '_>, since: Duration) -> bool {
+fn is_standstill(director: &ScenarioDirector<'_, '_>, since: Duration) -> bool {
     director.cluster.now() > since + STANDSTILL_MIN.max(STANDSTILL_ELECTIONS * director.election_time)
 }

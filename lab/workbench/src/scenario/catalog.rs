@@ -1,11 +1,11 @@
 //! The list of directed scenarios.
 
-use super::director::{Directed, Director};
+use super::director::{ScenarioDirector, ScenarioResult};
 use super::{commitment, durability, key_value, replication, snapshots, voting};
 use crate::workload::RaftStep::{self, Compaction, Election, KeyValue, Log, Persistence};
 use futures_util::future::BoxFuture;
 
-type Script = for<'a> fn(&'a mut Director<'_, '_>) -> BoxFuture<'a, Directed>;
+type Script = for<'a> fn(&'a mut ScenarioDirector<'_, '_>) -> BoxFuture<'a, ScenarioResult>;
 
 pub(super) struct DirectedScenario {
     step: RaftStep,

@@ -1,7 +1,7 @@
 //! Directed scenarios for the rules that say when an entry is committed.
 
 use super::campaign::{check_refusal, elect, give_lead};
-use super::director::{Directed, Director, NodeStatus, command_of, require};
+use super::director::{NodeStatus, ScenarioDirector, ScenarioResult, command_of, require};
 use super::replication::{DivergedLogs, LONG_TAIL, diverge};
 use crate::history::node_id;
 use crate::recording::RecordedMessage;
@@ -16,7 +16,7 @@ const REPLICATION_ROUNDS_MAX: usize = 3 * OLD_TERM_ENTRIES;
 const HEARTBEAT_ROUNDS: usize = 3;
 
 /// A follower's earlier acknowledgements reach a leader that has a new entry.
-pub(super) async fn late_ack(director: &mut Director<'_, '_>) -> Directed {
+pub(super) async fn late_ack(director: &mut ScenarioDirector<'_, '_>) -> ScenarioResult {
     let [leader, follower, _] = director.start().await?;
     director.rule = Some(
         "A leader commits an entry only when a majority has it, and an acknowledgement covers only the entries of the append that \
@@ -34,7 +34,7 @@ pub(super) async fn late_ack(director: &mut Director<'_, '_>) -> Directed {
 }
 
 /// A node with conflicting entries hears the new leader's commit index, but gets none of its commands.
-pub(super) async fn bare_heartbeat(director: &mut Director<'_, '_>) -> Directed {
+pub(super) async fn bare_heartbeat(director: &mut ScenarioDirector<'_, '_>) -> ScenarioResult {
     let DivergedLogs { old_leader, leader, commit, .. } = diverge(director).await?;
     director.rule = Some(
         "A follower commits no further than the last entry that this append has matched, however long its own log is \
@@ -53,7 +53,7 @@ pub(super) async fn bare_heartbeat(director: &mut Director<'_, '_>) -> Directed 
 }
 
 /// The paper's figure 8, for three nodes: an old term's entries reach a majority, and a node without them can still win.
-pub(super) async fn figure_8(director: &mut Director<'_, '_>) -> Directed {
+pub(super) async fn figure_8(director: &mut ScenarioDirector<'_, '_>) -> ScenarioResult {
     let [first, voter, rival] = director.start().await?;
     director.isolate(&[rival]);
     // Until the rival's timer fires, heartbeats hold the voter's back. Its request is for the election that follows.
@@ -78,7 +78,7 @@ pub(super) async fn figure_8(director: &mut Director<'_, '_>) -> Directed {
 }
 
 /// Among five nodes, a leader that is elected again gets acknowledgements for entries of its first term, which it has lost since.
-pub(super) async fn old_term_ack(director: &mut Director<'_, '_>) -> Directed {
+pub(super) async fn old_term_ack(director: &mut ScenarioDirector<'_, '_>) -> ScenarioResult {
     let [leader, witness, others @ ..] = director.start::<5>().await?;
     director.rule =
         Some("A leader commits an entry only when a majority of different nodes has it (figure 2, leaders).");
@@ -113,11 +113,11 @@ pub(super) async fn old_term_ack(director: &mut Director<'_, '_>) -> Directed {
 /// Carries a leader's appends to one follower until it has been sent the first of `commands`, or the leader has applied one of them.
 /// Returns the leader's status, and the last appends.
 async fn replicate(
-    director: &mut Director<'_, '_>,
+    director: &mut ScenarioDirector<'_, '_>,
     leader: usize,
     follower: usize,
     commands: &[String],
-) -> Directed<(NodeStatus, Vec<RecordedMessage>)> {
+) -> ScenarioResult<(NodeStatus, Vec<RecordedMessage>)> {
     director.narrate("{} replicated its log to {} alone", &[leader, follower]);
     let (mut rounds_left, mut was_sent) = (REPLICATION_ROUNDS_MAX, false);
     loop {
@@ -135,7 +135,11 @@ async fn replicate(
 }
 
 /// Fails the run if the leader applies one of `commands`, which only a minority has been sent.
-async fn check_uncommitted(director: &mut Director<'_, '_>, leader: usize, commands: &[String]) -> Directed {
+async fn check_uncommitted(
+    director: &mut ScenarioDirector<'_, '_>,
+    leader: usize,
+    commands: &[String],
+) -> ScenarioResult {
     let status = director.settle(leader, |status| status.ends_with(commands)).await?;
     if status.ends_with(commands) {
         let explanation =

@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const REACTION_POLLS: usize = 2;
 
 /// Why a directed scenario ended early.
-pub(super) enum Interruption {
+pub(super) enum ScenarioInterruption {
     Verdict(Verdict),
     /// A timer fired at the wrong moment. Another attempt may succeed.
     Missed,
@@ -26,7 +26,7 @@ pub(super) enum Interruption {
     Impossible(&'static str),
 }
 
-pub(super) type Directed<T = ()> = Result<T, Interruption>;
+pub(super) type ScenarioResult<T = ()> = Result<T, ScenarioInterruption>;
 
 /// A node's reply to `status`.
 pub(super) struct NodeStatus {
@@ -37,7 +37,7 @@ pub(super) struct NodeStatus {
     pub operation: Operation,
 }
 
-pub(super) struct Director<'d, 'r> {
+pub(super) struct ScenarioDirector<'d, 'r> {
     pub cluster: RaftCluster<'d, 'r>,
     /// The rule that the scenario is testing at the moment, with its place in the paper.
     pub rule: Option<&'static str>,
@@ -48,8 +48,8 @@ pub(super) struct Director<'d, 'r> {
     step: RaftStep,
 }
 
-pub(super) fn require(condition: bool) -> Directed {
-    if condition { Ok(()) } else { Err(Interruption::Missed) }
+pub(super) fn require(condition: bool) -> ScenarioResult {
+    if condition { Ok(()) } else { Err(ScenarioInterruption::Missed) }
 }
 
 /// The command of a `propose`.
@@ -57,7 +57,7 @@ pub(super) fn command_of(request: &Value) -> String {
     request["command"].as_str().unwrap_or_default().to_owned()
 }
 
-impl From<Verdict> for Interruption {
+impl From<Verdict> for ScenarioInterruption {
     fn from(verdict: Verdict) -> Self {
         Self::Verdict(verdict)
     }
@@ -75,13 +75,13 @@ impl NodeStatus {
     }
 }
 
-impl<'d, 'r> Director<'d, 'r> {
+impl<'d, 'r> ScenarioDirector<'d, 'r> {
     pub fn new(cluster: RaftCluster<'d, 'r>, step: RaftStep) -> Self {
         Self { cluster, rule: None, first_term: 0, election_time: Duration::ZERO, step }
     }
 
     /// Starts a new cluster whose logs are equal, and too short for a snapshot. Returns its nodes, the leader first.
-    pub async fn start<const NODES: usize>(&mut self) -> Directed<[usize; NODES]> {
+    pub async fn start<const NODES: usize>(&mut self) -> ScenarioResult<[usize; NODES]> {
         self.rule = None;
         if self.cluster.is_used() {
             self.cluster.replace_all().await?;
@@ -107,7 +107,12 @@ impl<'d, 'r> Director<'d, 'r> {
         self.cluster.record_stage(&stage);
     }
 
-    pub fn fail(&mut self, name: &'static str, explanation: String, evidence: &[&Operation]) -> Interruption {
+    pub fn fail(
+        &mut self,
+        name: &'static str,
+        explanation: String,
+        evidence: &[&Operation],
+    ) -> ScenarioInterruption {
         self.cluster.fail(Violation::new(name, explanation), evidence.iter().copied()).into()
     }
 
@@ -121,26 +126,26 @@ impl<'d, 'r> Director<'d, 'r> {
     }
 
     /// Routes messages for a moment, unless the `deadline` has passed.
-    pub async fn pause(&mut self, deadline: Duration) -> Directed {
+    pub async fn pause(&mut self, deadline: Duration) -> ScenarioResult {
         require(self.cluster.now() < deadline)?;
         Ok(self.cluster.pause_for(POLL_INTERVAL).await?)
     }
 
     /// By node.
-    pub async fn statuses(&mut self) -> Directed<Vec<NodeStatus>> {
+    pub async fn statuses(&mut self) -> ScenarioResult<Vec<NodeStatus>> {
         let mut operations = self.cluster.statuses().await?;
         let take = |node| {
             let index = operations.iter().position(|operation| operation.node == node)?;
             NodeStatus::of(operations.swap_remove(index))
         };
-        self.cluster.nodes().map(take).collect::<Option<_>>().ok_or(Interruption::Missed)
+        self.cluster.nodes().map(take).collect::<Option<_>>().ok_or(ScenarioInterruption::Missed)
     }
 
     pub async fn await_status(
         &mut self,
         node: usize,
         is_done: impl Fn(&NodeStatus) -> bool,
-    ) -> Directed<NodeStatus> {
+    ) -> ScenarioResult<NodeStatus> {
         let deadline = self.deadline();
         loop {
             let status = self.statuses().await?.swap_remove(node);
@@ -156,7 +161,7 @@ impl<'d, 'r> Director<'d, 'r> {
         &mut self,
         node: usize,
         has_reacted: impl Fn(&NodeStatus) -> bool,
-    ) -> Directed<NodeStatus> {
+    ) -> ScenarioResult<NodeStatus> {
         for _ in 0..REACTION_POLLS {
             let status = self.statuses().await?.swap_remove(node);
             if has_reacted(&status) {
@@ -168,7 +173,7 @@ impl<'d, 'r> Director<'d, 'r> {
     }
 
     /// Requires that no election has begun since the first.
-    pub async fn require_first_term(&mut self) -> Directed {
+    pub async fn require_first_term(&mut self) -> ScenarioResult {
         let statuses = self.statuses().await?;
         require(statuses.iter().all(|status| status.term == self.first_term))
     }
@@ -180,14 +185,14 @@ impl<'d, 'r> Director<'d, 'r> {
     }
 
     /// Cuts every node off while the first `leader` is still unchallenged.
-    pub async fn isolate_all_under(&mut self, leader: usize) -> Directed {
+    pub async fn isolate_all_under(&mut self, leader: usize) -> ScenarioResult {
         self.cluster.isolate_all();
         let statuses = self.statuses().await?;
         require(statuses[leader].is_leader && statuses.iter().all(|status| status.term == self.first_term))
     }
 
     /// Commits a command, and waits until the connected nodes have applied it.
-    pub async fn commit_on_connected(&mut self) -> Directed<Operation> {
+    pub async fn commit_on_connected(&mut self) -> ScenarioResult<Operation> {
         let proposal = self.cluster.commit_one().await?;
         self.cluster.await_applied(position(&proposal)).await?;
         self.narrate(
@@ -198,13 +203,13 @@ impl<'d, 'r> Director<'d, 'r> {
     }
 
     /// Sends a request, and abandons it at once.
-    pub async fn submit(&mut self, node: usize, request: Value) -> Directed {
+    pub async fn submit(&mut self, node: usize, request: Value) -> ScenarioResult {
         self.cluster.send_timed(vec![(node, request, Duration::ZERO)]).await?;
         Ok(())
     }
 
     /// Has a leader append `count` new commands, which it returns.
-    pub async fn append(&mut self, leader: usize, count: usize) -> Directed<Vec<String>> {
+    pub async fn append(&mut self, leader: usize, count: usize) -> ScenarioResult<Vec<String>> {
         let mut commands = Vec::new();
         for _ in 0..count {
             let request = self.cluster.next_request();
@@ -218,7 +223,7 @@ impl<'d, 'r> Director<'d, 'r> {
     }
 
     /// Delivers messages, whether or not they have arrived before.
-    pub fn replay(&mut self, messages: &[RecordedMessage]) -> Directed {
+    pub fn replay(&mut self, messages: &[RecordedMessage]) -> ScenarioResult {
         let router = &mut self.cluster.driver.router;
         Ok(messages.iter().try_for_each(|message| router.replay(message)).map_err(Verdict::from)?)
     }
@@ -229,7 +234,7 @@ impl<'d, 'r> Director<'d, 'r> {
     }
 
     /// Waits until one of these cut links has a message, and returns that link.
-    pub async fn await_link(&mut self, links: &[(usize, usize)]) -> Directed<(usize, usize)> {
+    pub async fn await_link(&mut self, links: &[(usize, usize)]) -> ScenarioResult<(usize, usize)> {
         let deadline = self.deadline();
         loop {
             if let Some(link) = links.iter().find(|(from, to)| self.recording().holds(*from, *to)) {
@@ -240,13 +245,13 @@ impl<'d, 'r> Director<'d, 'r> {
     }
 
     /// Waits until a cut link has a message, and takes all that it has.
-    pub async fn await_held(&mut self, from: usize, to: usize) -> Directed<Vec<RecordedMessage>> {
+    pub async fn await_held(&mut self, from: usize, to: usize) -> ScenarioResult<Vec<RecordedMessage>> {
         self.await_link(&[(from, to)]).await?;
         Ok(self.recording().take_held(from, to))
     }
 
     /// Delivers `requests`, which are on one cut link, and takes what the receiver sends back meanwhile.
-    pub async fn ask(&mut self, requests: &[RecordedMessage]) -> Directed<Vec<RecordedMessage>> {
+    pub async fn ask(&mut self, requests: &[RecordedMessage]) -> ScenarioResult<Vec<RecordedMessage>> {
         let Some(&RecordedMessage { from, to, .. }) = requests.first() else { return Ok(Vec::new()) };
         self.discard(to, from);
         self.replay(requests)?;
@@ -260,13 +265,13 @@ impl<'d, 'r> Director<'d, 'r> {
     }
 
     /// Delivers `requests`, and then the replies to them.
-    pub async fn exchange(&mut self, requests: &[RecordedMessage]) -> Directed {
+    pub async fn exchange(&mut self, requests: &[RecordedMessage]) -> ScenarioResult {
         let replies = self.ask(requests).await?;
         self.replay(&replies)
     }
 
     /// Lets a leader commit a new command with one follower, which does not learn that it is committed. Both are cut off.
-    pub async fn commit_unannounced(&mut self, leader: usize, follower: usize) -> Directed {
+    pub async fn commit_unannounced(&mut self, leader: usize, follower: usize) -> ScenarioResult {
         let (commands, deadline) = (self.append(leader, 1).await?, self.deadline());
         loop {
             let appends = self.await_held(leader, follower).await?;

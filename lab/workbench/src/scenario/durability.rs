@@ -1,12 +1,12 @@
 //! The directed scenario in which a follower must keep what it has acknowledged across a crash.
 
-use super::director::{Directed, Director, require};
+use super::director::{ScenarioDirector, ScenarioResult, require};
 use super::replication::check_survival;
 use serde_json::json;
 use std::time::Duration;
 
 /// The only follower that has a committed entry is killed just after its acknowledgement.
-pub(super) async fn restarted_follower(director: &mut Director<'_, '_>) -> Directed {
+pub(super) async fn restarted_follower(director: &mut ScenarioDirector<'_, '_>) -> ScenarioResult {
     let [leader, follower, absent] = director.start().await?;
     director.rule =
         Some("A follower saves entries before it acknowledges them (figure 2, persistent state).");
@@ -25,7 +25,11 @@ pub(super) async fn restarted_follower(director: &mut Director<'_, '_>) -> Direc
 }
 
 /// No kill from outside is sure to land between an acknowledgement and the write just after it, so the node stops there itself.
-async fn stall_at_next_entry(director: &mut Director<'_, '_>, leader: usize, follower: usize) -> Directed {
+async fn stall_at_next_entry(
+    director: &mut ScenarioDirector<'_, '_>,
+    leader: usize,
+    follower: usize,
+) -> ScenarioResult {
     let proposal = director.cluster.next_request();
     let stall = json!({"type": "stall", "command": proposal["command"]});
     let timeout = director.cluster.driver.settings.convergence_timeout;

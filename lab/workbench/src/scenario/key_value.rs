@@ -2,7 +2,7 @@
 
 use super::campaign::elect;
 use super::cluster::RaftCluster;
-use super::director::{Directed, Director, require};
+use super::director::{ScenarioDirector, ScenarioResult, require};
 use super::journal::{BASIC, cite_rule};
 use crate::history::{Operation, node_id};
 use crate::verdict::{Verdict, Violation};
@@ -53,7 +53,7 @@ pub(super) async fn check(cluster: &mut RaftCluster<'_, '_>) -> Result<(), Verdi
 }
 
 /// A read reaches a new leader that has the last write, but has not learned that it is committed.
-pub(super) async fn early_read(director: &mut Director<'_, '_>) -> Directed {
+pub(super) async fn early_read(director: &mut ScenarioDirector<'_, '_>) -> ScenarioResult {
     let [old_leader, leader, voter] = director.start().await?;
     director.isolate(&[voter]);
     let write = json!({"type": "write", "key": KEY, "value": 1, "client": "ada", "sequence": 1});
@@ -84,7 +84,7 @@ pub(super) async fn early_read(director: &mut Director<'_, '_>) -> Directed {
 }
 
 /// A retry reaches the leader before the original is applied, with another client's request between the two.
-pub(super) async fn early_retry(director: &mut Director<'_, '_>) -> Directed {
+pub(super) async fn early_retry(director: &mut ScenarioDirector<'_, '_>) -> ScenarioResult {
     let swap = |client: &str, from: u64, to: u64| json!({"type": "cas", "key": KEY, "from": from, "to": to, "client": client, "sequence": 1});
     let (forth, back) = (swap("ada", 1, 2), swap("ben", 2, 1));
     let [leader, _, _] = director.start().await?;

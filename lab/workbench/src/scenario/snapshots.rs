@@ -1,7 +1,7 @@
 //! Directed scenarios for the paper's figure 13: a snapshot that arrives late must take nothing from a follower.
 
 use super::basic::FILLING_BATCHES;
-use super::director::{Directed, Director, Interruption, require};
+use super::director::{ScenarioDirector, ScenarioInterruption, ScenarioResult, require};
 use super::replication::check_survival;
 use crate::history::node_id;
 use crate::recording::RecordedMessage;
@@ -14,7 +14,7 @@ const BATCH_COMMANDS: usize = 6;
 const SENDING_ROUNDS: usize = 4;
 
 /// The snapshot with which a follower caught up reaches it again, after it has applied more.
-pub(super) async fn late_snapshot(director: &mut Director<'_, '_>) -> Directed {
+pub(super) async fn late_snapshot(director: &mut ScenarioDirector<'_, '_>) -> ScenarioResult {
     let [_, follower, _] = director.start().await?;
     director.isolate(&[follower]);
     let behind = director.statuses().await?[follower].applied;
@@ -50,7 +50,7 @@ pub(super) async fn late_snapshot(director: &mut Director<'_, '_>) -> Directed {
 }
 
 /// A snapshot reaches a follower that has its entries uncommitted, and is the only one with a committed entry after them.
-pub(super) async fn overtaken_snapshot(director: &mut Director<'_, '_>) -> Directed {
+pub(super) async fn overtaken_snapshot(director: &mut ScenarioDirector<'_, '_>) -> ScenarioResult {
     let [leader, follower, other] = director.start().await?;
     director.isolate_all_under(leader).await?;
     // Repeated between the steps, these keep the followers' timers from firing.
@@ -82,7 +82,7 @@ pub(super) async fn overtaken_snapshot(director: &mut Director<'_, '_>) -> Direc
     snapshot.extend(director.await_held(leader, follower).await?);
     // A snapshot has the last command that it covers.
     if !snapshot.iter().any(|message| compacted.iter().any(|command| message.mentions(command))) {
-        return Err(Interruption::Impossible(
+        return Err(ScenarioInterruption::Impossible(
             "the leader sends no snapshot to a follower that is merely silent",
         ));
     }
@@ -103,11 +103,11 @@ pub(super) async fn overtaken_snapshot(director: &mut Director<'_, '_>) -> Direc
 
 /// Takes a cut link's messages, up to one that has the last of `commands`.
 async fn await_appends(
-    director: &mut Director<'_, '_>,
+    director: &mut ScenarioDirector<'_, '_>,
     leader: usize,
     follower: usize,
     commands: &[String],
-) -> Directed<Vec<RecordedMessage>> {
+) -> ScenarioResult<Vec<RecordedMessage>> {
     let mut appends = Vec::new();
     for _ in 0..SENDING_ROUNDS {
         appends.extend(director.await_held(leader, follower).await?);
@@ -115,5 +115,7 @@ async fn await_appends(
             return Ok(appends);
         }
     }
-    Err(Interruption::Impossible("the leader sends few entries before it gets a reply, or encodes them"))
+    Err(ScenarioInterruption::Impossible(
+        "the leader sends few entries before it gets a reply, or encodes them",
+    ))
 }
