@@ -1,12 +1,10 @@
 //! The commands of the manual and of the services' READMEs, run as written against `flotilla dev`.
 
 mod learn;
-mod page;
 mod services;
 
-use crate::support::{DevCluster, Shell, unindent_blocks};
+use crate::support::{DevCluster, Page, Shell, Step, unindent_blocks};
 use futures_util::future::join_all;
-use page::{Page, Step};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use tests::{Ports, TEST_TIMEOUT};

@@ -1,6 +1,6 @@
 //! `docs/operate/backup.md` and the pages on schedules and restores, on a cluster with TLS and tokens.
 
-use crate::support::{RunExt, Shell, one_node, until_some};
+use crate::support::{Page, RunExt, Shell, Step, one_node, unindent_blocks, until_some};
 use tests::Cluster;
 
 const PAGES: [&str; 4] = [
@@ -9,6 +9,9 @@ const PAGES: [&str; 4] = [
     "../docs/operate/backup-schedule.md",
     "../docs/operate/restore.md",
 ];
+
+/// Marks the blocks that only this test runs.
+const NEEDS_TOKENS: &str = "<!-- not run: needs tokens; see backup_page.rs -->";
 
 /// The pages' commands work as written, the nightly backup with a token that can change nothing, and that backup restores.
 #[tokio::test(flavor = "multi_thread")]
@@ -44,16 +47,15 @@ async fn the_backup_page_is_true_with_tls_and_tokens() {
     for page in PAGES {
         // Each page starts in an empty folder when it runs alone.
         as_admin("rm -rf monday tuesday").await.unwrap();
-        for (script, expected) in examples(page) {
+        let text = unindent_blocks(test_support::read_page(page)).replace(NEEDS_TOKENS, "");
+        for Step { commands: script, output } in Page::parse(&text).steps {
             // The worker stays in the foreground, and has only the nodes and what its command line gives it.
             if script.contains(" worker --env ") {
                 worker = Some(shell().command(&format!("exec {script}")).spawn().unwrap());
                 continue;
             }
             let printed = as_admin(&script).await.unwrap();
-            for piece in expected.iter().flat_map(|line| line.split('…')) {
-                assert!(printed.contains(piece.trim()), "{page}: {script} lacks {piece:?}:\n{printed}");
-            }
+            assert!(output.matches(&printed), "{page}: {script} should print {output:?}:\n{printed}");
         }
     }
     worker.expect("the page starts a worker").kill().await.unwrap();
@@ -76,27 +78,4 @@ async fn the_backup_page_is_true_with_tls_and_tokens() {
         let refusal = as_admin(&format!("flotilla --token-file backup-token {command}")).await.unwrap_err();
         assert!(refusal.contains("forbidden") || refusal.contains("the token nightly"), "{refusal}");
     }
-}
-
-/// The script and the lines of output of each block that can run here, including those that need tokens.
-fn examples(page: &str) -> Vec<(String, Vec<&'static str>)> {
-    let mut examples = Vec::new();
-    // The pieces alternate between prose and blocks.
-    let mut pieces = test_support::read_page(page).split("```");
-    while let (Some(prose), Some(block)) = (pieces.next(), pieces.next()) {
-        let above = prose.trim_end().lines().last().unwrap_or_default();
-        if above.contains("<!-- not run:") && !above.contains("backup_page.rs") {
-            continue;
-        }
-        let (language, code) = block.split_once('\n').expect("a fence ends its line");
-        let lines = code.lines().map(str::trim_start);
-        let (commands, output): (Vec<&str>, Vec<&str>) = match language {
-            "sh" => (lines.collect(), Vec::new()),
-            "console" => lines.partition(|line| line.starts_with("$ ")),
-            _ => continue,
-        };
-        let commands: Vec<&str> = commands.into_iter().map(|line| line.trim_start_matches("$ ")).collect();
-        examples.push((commands.join("\n"), output));
-    }
-    examples
 }

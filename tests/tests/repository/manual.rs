@@ -41,18 +41,18 @@ const ENDPOINT_SECTIONS: [&str; 8] = [
 ];
 
 /// Every Markdown file, by its path from the root.
-static PAGES: LazyLock<BTreeMap<PathBuf, Outline>> = LazyLock::new(|| {
-    files(root(), ".md").iter().map(|path| (from_root(path), Outline::parse(&read(path)))).collect_map()
+static PAGES: LazyLock<BTreeMap<PathBuf, PageOutline>> = LazyLock::new(|| {
+    files(root(), ".md").iter().map(|path| (from_root(path), PageOutline::parse(&read(path)))).collect_map()
 });
 
 #[derive(Default)]
-struct Outline {
+struct PageOutline {
     headings: Vec<(HeadingLevel, String)>,
     /// The text and the destination of each link or picture that stays in the repository.
     links: Vec<(String, String)>,
 }
 
-impl Outline {
+impl PageOutline {
     fn parse(markdown: &str) -> Self {
         let (mut outline, mut text, mut open_links) = (Self::default(), String::new(), Vec::new());
         for event in Parser::new_ext(markdown, Options::ENABLE_TABLES) {
@@ -111,6 +111,11 @@ fn exists((file, anchor): &(PathBuf, &str)) -> bool {
     }
 }
 
+/// Whether the page at this path from the root exists, with the heading that its anchor names.
+pub fn page_exists(path: &str) -> bool {
+    exists(&resolve(Path::new(""), path))
+}
+
 fn linked_files(page: &Path) -> impl Iterator<Item = PathBuf> {
     let links = PAGES.get(page).into_iter().flat_map(|outline| &outline.links);
     links.map(|(_, destination)| resolve(page, destination).0)
@@ -147,7 +152,7 @@ fn the_source_names_existing_pages() {
         let bytes = std::fs::read(&file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
         for mention in str::from_utf8(&bytes).into_iter().flat_map(mentioned_pages) {
             mentions += 1;
-            if !exists(&resolve(Path::new(""), mention)) {
+            if !page_exists(mention) {
                 broken.push(format!("{}: {mention}", from_root(&file).display()));
             }
         }

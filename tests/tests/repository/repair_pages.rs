@@ -1,15 +1,10 @@
 //! Each finding of `flotilla doctor` leads to a page that exists, and the index of repairs leads to the same pages.
 
 use crate::architecture::files;
+use crate::manual::page_exists;
 use crate::{read, root};
 
 const INDEX: &str = "docs/repair/README.md";
-
-/// The anchor that GitHub and mdBook give to a line that is a heading.
-fn heading_anchor(line: &str) -> Option<String> {
-    let title = line.strip_prefix('#')?.trim_start_matches('#').trim().to_lowercase();
-    Some(title.replace(' ', "-").replace(|it: char| !it.is_alphanumeric() && !"-_".contains(it), ""))
-}
 
 /// A finding cannot be made without a `RepairPage`, and only one file can make those.
 #[test]
@@ -18,9 +13,7 @@ fn every_finding_leads_to_a_page() {
     let targets = Vec::from_iter(source.split('"').skip(1).step_by(2));
     assert!(targets.len() > 30, "only {} pages were found", targets.len());
     for target in targets.into_iter().filter(|target| *target != INDEX) {
-        let (path, anchor) = target.split_once('#').unwrap_or((target, ""));
-        let has_anchor = read(path).lines().filter_map(heading_anchor).any(|found| found == anchor);
-        assert!(anchor.is_empty() || has_anchor, "{path} has no heading for #{anchor}");
+        assert!(page_exists(target), "{target} does not exist");
         let link = format!("]({})", target.trim_start_matches("docs/repair/"));
         assert!(index.contains(&link), "{INDEX} does not link to {target}");
     }

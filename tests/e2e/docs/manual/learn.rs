@@ -3,9 +3,8 @@
 //! A page that mentions `flotilla dev` shares one of two clusters with other pages; the rest get none. A page's section of
 //! `learn_solutions.sh` runs in the page's shell, after its commands.
 
-use super::page::{ExpectedOutput, Page, Step};
 use super::{LANES, PORTS, check_steps, pages_in, read, root, with_ports};
-use crate::support::{DevCluster, RunExt};
+use crate::support::{DevCluster, ExpectedOutput, Page, RunExt, Step};
 use common::btree::CollectBTree;
 use futures_util::future::join_all;
 use std::path::PathBuf;

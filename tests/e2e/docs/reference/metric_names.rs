@@ -14,7 +14,7 @@ const REGISTERING_CALLS: [&str; 3] =
 
 /// What the source shows of a metric's name.
 #[derive(Debug)]
-pub(super) enum MetricName {
+pub(super) enum DeclaredMetricName {
     Whole(String),
     /// The rest is formatted at run time.
     Start(String),
@@ -22,7 +22,7 @@ pub(super) enum MetricName {
     Registered(String),
 }
 
-impl MetricName {
+impl DeclaredMetricName {
     pub(super) fn matches(&self, family: &str) -> bool {
         match self {
             Self::Whole(name) => name
@@ -35,10 +35,11 @@ impl MetricName {
 }
 
 /// The names that the source writes or registers, and those that a release has had.
-pub(super) fn declared_names() -> Vec<MetricName> {
+pub(super) fn declared_names() -> Vec<DeclaredMetricName> {
     let released =
         read_page("released/interfaces.txt").lines().filter_map(|line| line.strip_prefix("metric "));
-    let released = released.filter_map(|line| Some(MetricName::Whole(line.split_once('\t')?.0.to_owned())));
+    let released =
+        released.filter_map(|line| Some(DeclaredMetricName::Whole(line.split_once('\t')?.0.to_owned())));
     let mut names = Vec::new();
     FOLDERS.iter().for_each(|folder| collect_names(&Path::new("..").join(folder), &mut names));
     assert!(names.len() > 150, "only {} names were found in the source", names.len());
@@ -46,7 +47,7 @@ pub(super) fn declared_names() -> Vec<MetricName> {
     names
 }
 
-fn collect_names(path: &Path, names: &mut Vec<MetricName>) {
+fn collect_names(path: &Path, names: &mut Vec<DeclaredMetricName>) {
     if path.file_stem().is_some_and(|stem| stem.to_string_lossy().ends_with("tests")) {
         return;
     }
@@ -72,20 +73,20 @@ fn name_literals(code: &str) -> impl Iterator<Item = &str> {
     code.split('"').filter_map(|piece| piece.split('{').next()).filter(is_name)
 }
 
-fn written_names(code: &str) -> impl Iterator<Item = MetricName> {
+fn written_names(code: &str) -> impl Iterator<Item = DeclaredMetricName> {
     let names = name_literals(code).filter(|name| PREFIXES.iter().any(|prefix| name.starts_with(prefix)));
     names.map(|name| match name.ends_with('_') {
-        true => MetricName::Start(name.to_owned()),
-        false => MetricName::Whole(name.to_owned()),
+        true => DeclaredMetricName::Start(name.to_owned()),
+        false => DeclaredMetricName::Whole(name.to_owned()),
     })
 }
 
 /// A call has the name as its first argument, or takes it from the loop around it.
-fn registered_names(code: &str) -> impl Iterator<Item = MetricName> {
+fn registered_names(code: &str) -> impl Iterator<Item = DeclaredMetricName> {
     let calls = REGISTERING_CALLS.iter().flat_map(move |call| code.match_indices(call));
     let places = calls.map(|(start, call)| {
         let first = code[start + call.len()..].split(',').next().unwrap_or_default();
         if first.contains('"') { first } else { code[..start].rsplit("for (").next().unwrap_or_default() }
     });
-    places.flat_map(name_literals).map(|name| MetricName::Registered(name.to_owned()))
+    places.flat_map(name_literals).map(|name| DeclaredMetricName::Registered(name.to_owned()))
 }

@@ -1,7 +1,7 @@
 //! Generates the tables of docs/reference/metrics.md from what a cluster exports, and from the source for the few metrics that a
 //! short test cannot bring about.
 
-use super::metric_names::{MetricName, declared_names};
+use super::metric_names::{DeclaredMetricName, declared_names};
 use crate::support::{Api, DevCluster};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -96,7 +96,7 @@ async fn collect_families() -> Families {
     families
 }
 
-fn find_gaps(families: &Families, declared: &[MetricName]) -> Vec<String> {
+fn find_gaps(families: &Families, declared: &[DeclaredMetricName]) -> Vec<String> {
     let absent = declared.iter().filter(|name| !families.keys().any(|family| name.matches(family)));
     let empty = families.iter().filter(|(_, family)| family.labels.is_none());
     let empty = empty.map(|(name, _)| format!("{name} has no sample"));

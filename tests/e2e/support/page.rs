@@ -10,27 +10,27 @@ use serde_json::Value;
 
 /// What a page asks its reader to run.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Page<'a> {
-    pub(super) dev_arguments: Vec<&'a str>,
-    pub(super) steps: Vec<Step>,
+pub struct Page<'a> {
+    pub dev_arguments: Vec<&'a str>,
+    pub steps: Vec<Step>,
 }
 
 /// Lines for the shell, and what they must print.
 #[derive(Debug, PartialEq)]
-pub(super) struct Step {
-    pub(super) commands: String,
-    pub(super) output: ExpectedOutput,
+pub struct Step {
+    pub commands: String,
+    pub output: ExpectedOutput,
 }
 
 #[derive(Debug, PartialEq)]
-pub(super) enum ExpectedOutput {
+pub enum ExpectedOutput {
     Any,
     Json(Value),
     Text(String),
 }
 
 impl<'a> Page<'a> {
-    pub(super) fn parse(text: &'a str) -> Self {
+    pub fn parse(text: &'a str) -> Self {
         let mut page = Self::default();
         if text.lines().any(|line| is_marker(line, "page not run")) {
             return page;
@@ -64,7 +64,7 @@ impl<'a> Page<'a> {
     }
 
     /// How many steps have an output to compare.
-    pub(super) fn outputs(&self) -> usize {
+    pub fn outputs(&self) -> usize {
         self.steps.iter().filter(|step| step.output != ExpectedOutput::Any).count()
     }
 
@@ -94,7 +94,7 @@ impl<'a> Page<'a> {
 }
 
 impl ExpectedOutput {
-    pub(super) fn matches(&self, output: &str) -> bool {
+    pub fn matches(&self, output: &str) -> bool {
         match self {
             Self::Any => true,
             Self::Json(json) => serde_json::from_str::<Value>(output).is_ok_and(|output| output == *json),
