@@ -45,7 +45,7 @@ spec:
       containers:
         - name: flotilla
           # The image from deploy/Dockerfile; use its name in your registry.
-          image: flotilla:0.1.5
+          image: flotilla:0.1.6
           env:
             - name: FLOTILLA_NODE
               valueFrom:

@@ -256,7 +256,7 @@ impl ClusterState {
             Change::DeadAfter { ms } => self.set_dead_after(ms),
             Change::MembersReport(ref report) => self.apply_members_report(report, hints),
             Change::SpaceAdd(ref space) => {
-                spaces::add_space(&mut extension.spaces, space)?;
+                spaces::add_space(&mut extension.spaces, space, extension.level)?;
                 // Nodes of earlier builds stop at this command, so all remaining nodes support spaces.
                 extension.level = extension.level.max(FormatLevel::SPACES);
                 Ok(())

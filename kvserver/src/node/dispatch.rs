@@ -176,7 +176,7 @@ impl NodeService {
                     // The level never falls, so every replica can read the form that this node's level allows.
                     let level = self.router.cluster_format_level();
                     command.adapt_to_level(level);
-                    if level < FormatLevel::LATEST && command.level() > FormatLevel::TREES {
+                    if command.level() > level.max(FormatLevel::TREES) {
                         // Nothing checks this level later, so a node without a map must not let the batch wait for one.
                         self.router.routes.cluster_map()?;
                         self.require_cluster_level(command.level())?;

@@ -3,15 +3,25 @@
 
 use super::bootstrap::invalid_error;
 use crate::bounds::{SPACE_NAME_BYTES_MAX, SPACES_MAX};
-use proto::{ControllerError, DEFAULT_SPACE, Space, SpaceChange, SpaceId, Spaces, is_space_name};
+use proto::{
+    ControllerError, DEFAULT_SPACE, FormatLevel, Space, SpaceChange, SpaceId, Spaces, USER_SPACES_MAX,
+    is_own_space, is_space_name,
+};
 
-pub(super) fn add_space(spaces: &mut Spaces, space: &Space) -> Result<(), ControllerError> {
+pub(super) fn add_space(
+    spaces: &mut Spaces,
+    space: &Space,
+    level: FormatLevel,
+) -> Result<(), ControllerError> {
     validate_space_name(&space.name).map_err(invalid_error)?;
     if spaces.named(&space.name).is_some() {
         return Err(ControllerError::SpaceNameUsed { name: space.name.clone() });
     }
-    if spaces.live.len() >= SPACES_MAX {
-        return Err(invalid_error(format!("there are as many spaces as there can be: {SPACES_MAX}")));
+    // Services and restores create their spaces at first use, which must work in a cluster that users have filled.
+    let counts = |name: &str| level < FormatLevel::OWN_SPACES || !is_own_space(name);
+    let counted = spaces.live.values().filter(|other| counts(&other.name)).count();
+    if (counts(&space.name) && counted >= USER_SPACES_MAX) || spaces.live.len() >= SPACES_MAX {
+        return Err(invalid_error(format!("there are as many spaces as there can be: {USER_SPACES_MAX}")));
     }
     let last =
         spaces.last.0.checked_add(1).ok_or_else(|| invalid_error("ids of spaces are used up".into()))?;

@@ -132,8 +132,11 @@ impl FormatLevel {
     /// Counters, updates of Redis keys that the state machine evaluates, and the pinned heads that those read.
     pub const TYPED_WRITES: Self = Self(5);
 
+    /// Room for flotilla's own spaces beside the most that users may have.
+    pub const OWN_SPACES: Self = Self(6);
+
     /// The highest that this build reads.
-    pub const LATEST: Self = Self::FILE_IDS;
+    pub const LATEST: Self = Self::OWN_SPACES;
 }
 
 impl fmt::Display for FormatLevel {

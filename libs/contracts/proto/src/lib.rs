@@ -98,7 +98,7 @@ pub use shard::{
 };
 pub use space::{
     DEFAULT_SPACE, GroupKnownSpaces, SPACE_NAME_BYTES_MAX, SPACES_MAX, Space, SpaceChange, SpaceLimits,
-    SpaceLookupStatus, Spaces, is_space_name,
+    SpaceLookupStatus, Spaces, USER_SPACES_MAX, is_own_space, is_space_name,
 };
 pub use token::{ParseWriteTokenError, WriteToken};
 pub use transaction::{

@@ -11,8 +11,28 @@ use bincode::{Decode, Encode};
 use common::btree::CollectBTree;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The most spaces at once, beside `default`.
-pub const SPACES_MAX: usize = 1024;
+/// The most spaces that users can have at once, beside `default`. Below level 6, flotilla's [own](is_own_space) count too.
+pub const USER_SPACES_MAX: usize = 1024;
+
+/// The most spaces at once, beside `default` and including flotilla's own.
+pub const SPACES_MAX: usize = USER_SPACES_MAX + 128;
+
+/// The spaces of services whose names lack the prefix `flotilla-`. The controller's commands depend on this list, so it is part
+/// of the format: a further space takes the prefix.
+const UNPREFIXED_OWN_SPACES: [&str; 12] = [
+    "access",
+    "balancer",
+    "chat",
+    "consul",
+    "mapreduce",
+    "members",
+    "pubsub",
+    "registry",
+    "schedule",
+    "stream",
+    "web",
+    "work",
+];
 
 /// The name of [`SpaceId::DEFAULT`].
 pub const DEFAULT_SPACE: &str = "default";
@@ -25,6 +45,13 @@ pub fn is_space_name(name: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let is_word = name.bytes().all(|byte| is_plain(byte) || b"-_.".contains(&byte));
     name.len() <= SPACE_NAME_BYTES_MAX && is_word && name.bytes().next().is_some_and(is_plain)
+}
+
+/// Whether flotilla creates the space `name` for itself or for a service, such as a Redis database.
+pub fn is_own_space(name: &str) -> bool {
+    name.starts_with("flotilla-")
+        || name.split('.').next() == Some("redis")
+        || UNPREFIXED_OWN_SPACES.contains(&name)
 }
 
 /// A space's limits; `None` means no space-specific limit.

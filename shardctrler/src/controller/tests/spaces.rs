@@ -63,12 +63,34 @@ fn names_and_numbers_are_bounded() {
     for good in ["a", "7", "a-b_c.d", &long[..64]] {
         rig.apply_change(add(good)).unwrap();
     }
-    for number in 4..crate::bounds::SPACES_MAX {
+    for number in 4..proto::USER_SPACES_MAX {
         rig.controller
             .execute(&ControllerCommand { expect: None, change: add(&format!("s{number}")) })
             .unwrap();
     }
     assert!(matches!(rig.apply_change(add("more")), Err(ControllerError::Invalid { .. })));
+}
+
+/// From level 6 on, flotilla's own spaces neither need nor take one of the users' places. Earlier logs replay as they ran.
+#[test]
+fn own_spaces_do_not_count() {
+    let mut rig = ControllerFixture::bootstrapped(3, 3);
+    rig.apply_change(ControllerChange::Raise { level: proto::FormatLevel::FILE_IDS }).unwrap();
+    rig.apply_change(add("access")).unwrap();
+    for number in 1..proto::USER_SPACES_MAX {
+        rig.controller
+            .execute(&ControllerCommand { expect: None, change: add(&format!("s{number}")) })
+            .unwrap();
+    }
+    for name in ["last", "flotilla-restore"] {
+        assert!(matches!(rig.apply_change(add(name)), Err(ControllerError::Invalid { .. })), "{name}");
+    }
+
+    rig.apply_change(ControllerChange::Raise { level: proto::FormatLevel::OWN_SPACES }).unwrap();
+    for name in ["last", "flotilla-restore", "registry", "redis", "redis.3"] {
+        rig.apply_change(add(name)).unwrap();
+    }
+    assert!(matches!(rig.apply_change(add("redistribution")), Err(ControllerError::Invalid { .. })));
 }
 
 /// A controller without spaces keeps the old encoding, and one with spaces round-trips.
