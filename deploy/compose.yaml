@@ -157,6 +157,20 @@ services:
       - 127.0.0.1:7283:2181
     volumes: ["n3:/var/lib/flotilla"]
 
+  # Founds the cluster at the first start. Its volume remembers that, so nodes that have lost theirs found no empty cluster. The
+  # volume also holds the recovery key.
+  create:
+    <<: *node
+    restart: "no"
+    entrypoint: [sh, -ec]
+    command:
+      - |
+        [ ! -e founded ] || exit 0
+        flotilla cluster create --nodes n1:7101,n2:7101,n3:7101 --recovery-key recovery-key --timeout 5m
+        touch founded
+    depends_on: [n1, n2, n3]
+    volumes: ["create:/var/lib/flotilla"]
+
   # Runs programs, schedules, MapReduce jobs and streams. Programs see this container, not the host.
   worker:
     <<: *node
@@ -165,9 +179,10 @@ services:
     init: true
     environment:
       FLOTILLA_NODES: n1:7101,n2:7101,n3:7101
-    # The image's health check applies only to nodes.
-    healthcheck: { disable: true }
-    depends_on: [n1, n2, n3]
+    # The image's health check is for nodes. A worker is healthy while the cluster lists it.
+    healthcheck: { test: "flotilla work workers | grep --quiet ^worker" }
+    depends_on:
+      create: { condition: service_completed_successfully }
     tmpfs: [/tmp]
     volumes: ["worker:/var/lib/flotilla"]
 
@@ -210,5 +225,6 @@ volumes:
   n1:
   n2:
   n3:
+  create:
   worker:
   prometheus:

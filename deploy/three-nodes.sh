@@ -44,6 +44,8 @@ must_run() {
 start() {
     command -v "$flotilla" >/dev/null || { echo "there is no $flotilla; build it first: cargo build --release" >&2; exit 1; }
     mkdir -p "$dir"
+    # Only the first start in $dir founds a cluster, so nodes that have lost their folders wait.
+    [ -e "$dir/n1.log" ] || touch "$dir/unfounded"
     for n in 1 2 3; do
         runs "$n" && continue
         # Another process on this port would answer the readiness check below.
@@ -52,6 +54,11 @@ start() {
             --peer-listen "127.0.0.1:720$n" --http-listen "127.0.0.1:710$n" --set "worker_threads=$threads" >>"$dir/n$n.log" 2>&1 </dev/null &
         echo $! >"$dir/n$n.pid"
     done
+    if [ -e "$dir/unfounded" ]; then
+        for n in 1 2 3; do must_run "$n"; done
+        "$flotilla" cluster create --nodes 127.0.0.1:7101 --recovery-key "$dir/recovery-key" --timeout 30s >/dev/null
+        rm "$dir/unfounded"
+    fi
     for n in 1 2 3; do
         for _ in $(seq 300); do
             must_run "$n"

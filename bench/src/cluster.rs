@@ -8,6 +8,7 @@ use anyhow::{Context, Result};
 use client::{Client, Config, Credentials};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// The number of nodes; each holds a replica of every group.
@@ -29,6 +30,7 @@ pub(crate) struct LocalCluster {
     pub(crate) pids: Vec<u32>,
     /// A free address for each node, for one service.
     service_addresses: Vec<String>,
+    is_founded: AtomicBool,
 }
 
 /// Each node's share of this machine's processors, at least one.
@@ -79,7 +81,15 @@ impl LocalCluster {
         };
         let arguments = nodes.map(of).collect();
         let (executable, credentials) = (executable.to_owned(), Credentials::default());
-        Ok(Self { executable, credentials, arguments, http, pids: Vec::new(), service_addresses })
+        Ok(Self {
+            executable,
+            credentials,
+            arguments,
+            http,
+            pids: Vec::new(),
+            service_addresses,
+            is_founded: AtomicBool::new(false),
+        })
     }
 
     /// Runs one service from the next start on, and returns its addresses.
@@ -135,11 +145,25 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Waits until each node is ready.
+    /// Founds the cluster unless it exists, and waits until each node is ready.
     ///
     /// # Errors
     /// A node exited or was not ready in time.
     pub(crate) async fn wait_until_ready(&self, servers: &mut ServerProcesses, time: Duration) -> Result<()> {
+        if !self.is_founded.load(Ordering::Relaxed) {
+            let http = self.http_client()?;
+            let url = self.credentials.url(&self.http[0], "/v1/cluster/founding?confirm=true&timeout=900");
+            let found = async || {
+                let response = http.post(&url).send().await?;
+                // An earlier release lacks the route, and founds its cluster by itself.
+                if response.status() != reqwest::StatusCode::NOT_FOUND {
+                    response.error_for_status()?;
+                }
+                Ok(())
+            };
+            servers.poll_until("flotilla's cluster is founded", time, found).await?;
+            self.is_founded.store(true, Ordering::Relaxed);
+        }
         self.wait_for_nodes(&self.http, servers, time).await
     }
 

@@ -9,6 +9,7 @@ mod backup_error;
 pub(crate) mod bench;
 pub(crate) mod cert;
 mod change_output;
+pub(crate) mod cluster;
 pub(crate) mod controller;
 pub(crate) mod damage;
 pub(crate) mod doctor;

@@ -14,9 +14,9 @@ use clap::FromArgMatches;
 #[cfg(feature = "bench")]
 use commands::bench;
 use commands::{
-    app, automation, backup, cert, controller, damage, doctor, group, help, init, inspect, inspect_backup,
-    kv, manual, node_command, profile, rate_limit, ready, recover, replicas, restore, restore_point, setting,
-    shard, space, status, synonyms, token, top, upgrade, verify,
+    app, automation, backup, cert, cluster, controller, damage, doctor, group, help, init, inspect,
+    inspect_backup, kv, manual, node_command, profile, rate_limit, ready, recover, replicas, restore,
+    restore_point, setting, shard, space, status, synonyms, token, top, upgrade, verify,
 };
 use server::supervisor::SystemdNotifier;
 use server::{config, dev, node_lifecycle, reexec, reload};
@@ -64,6 +64,10 @@ fn all_commands() -> Vec<CliCommand> {
                 profile::run(args, &invocation)
             },
         ),
+        CliCommand::new_standalone("cluster", Cluster, "Found a cluster", |args, invocation| {
+            init_client_process(&invocation)?;
+            block_on(1, cluster::run(args, &invocation.profiles))?
+        }),
         CliCommand::new("ready", Cluster, "Wait until nodes are ready", ready::run),
         CliCommand::new("top", Cluster, "Watch requests and latencies live", top::run),
         CliCommand::new("node", Cluster, "List, drain and delete nodes", node_command::run),

@@ -203,7 +203,6 @@ async fn serve_until_stopped(
         custom_settings,
         chunks: config.chunks.clone(),
         founding_replicas: config.replicas,
-        founding_wait: Duration::from_millis(config.founding_wait_ms),
         log,
         playground: None,
         access,

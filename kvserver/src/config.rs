@@ -43,6 +43,9 @@ pub struct NodeConfig {
     pub members: BTreeMap<NodeId, RaftMemberAddresses>,
     /// The running cluster to join; `None` for an initial member.
     pub join: Option<JoinConfig>,
+    /// Whether new disks found a cluster as soon as all `members` have met, and need no [request](crate::NodeApi::found_cluster). That
+    /// suits only a cluster whose disks cannot be missing by mistake.
+    pub founds_without_request: bool,
     /// This node's failure domain, such as a rack or a building; empty if unset.
     pub zone: String,
     /// This node's capacity relative to other nodes; at least 1.
@@ -83,8 +86,8 @@ impl JoinConfig {
 }
 
 impl NodeConfig {
-    /// The default configuration of an initial member, listening on its address in `members`. Startup fails if `members`
-    /// lacks `node`.
+    /// The configuration of an initial member that founds its cluster without a request, and listens on its address in `members`.
+    /// Startup fails if `members` lacks `node`.
     pub fn founder(cluster: &str, node: NodeId, members: BTreeMap<NodeId, RaftMemberAddresses>) -> Self {
         let RaftMemberAddresses { peer, http } = members.get(&node).cloned().unwrap_or_default();
         Self {
@@ -95,6 +98,7 @@ impl NodeConfig {
             http_listen: http,
             members,
             join: None,
+            founds_without_request: true,
             zone: String::new(),
             weight: 1,
             memory_bytes_max: 0,

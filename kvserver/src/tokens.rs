@@ -1,7 +1,8 @@
 //! The cluster's access tokens: ordinary values in a dedicated space, cached on every node.
 //!
 //! ```text
-//!   token routes ─ TokenStore ──▶ space `access`: {tokens}/<name>, {tokens}logins, founded/<digest>, audit/<number>, sealed-signing-key
+//!   token routes ─ TokenStore ──▶ space `access`: {tokens}/<name>, {tokens}logins, founded/<digest>, audit/<number>, sealed-signing-key,
+//!                                                 recovery-public-key
 //!                                       │ a watch on every node
 //!                                       ▼
 //!                                 TokenSyncTask ──▶ Authenticator: who asks

@@ -1,9 +1,5 @@
 //! The ways in which a node's disk can conflict with what the cluster knows, and the advice for each.
 
-use crate::attributes::ClusterAttributes;
-use crate::founding::FoundingVerdict;
-use proto::NodeId;
-
 /// Why another disk may know more than this node's.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -17,22 +13,9 @@ pub enum DiskConflict {
     /// The map has this disk's successor.
     #[error("the data directory was retired when this node ran with another one")]
     Retired,
-    /// This node at this address has [contested](FoundingVerdict::Contested) the cluster's founding.
-    #[error(
-        "this new cluster serves no keys, because {0} at {1} has called its founder as a member of another"
-    )]
-    Contested(NodeId, String),
 }
 
 impl DiskConflict {
-    /// The conflict that all disks of a cluster with these `attributes` have, if any.
-    pub fn of_cluster(attributes: &ClusterAttributes) -> Option<Self> {
-        match attributes.founding.as_ref()? {
-            FoundingVerdict::Contested { by, address } => Some(Self::Contested(*by, address.clone())),
-            FoundingVerdict::Confirmed => None,
-        }
-    }
-
     /// What the operator should do.
     pub fn advice(&self) -> &'static str {
         match self {
@@ -47,11 +30,6 @@ impl DiskConflict {
             Self::Retired => {
                 "it rejoins by itself once no group needs either directory. Keep both: if a group has no quorum, start it \
                  with the other one, which may lie hidden under the mount point"
-            }
-            Self::Contested(..) => {
-                "if a disk was replaced or is not mounted, the other cluster has the data: stop this node, keep this directory for \
-                 `flotilla recover`, and start it with its old one, or with --join and a new one. If this cluster is to replace \
-                 the other, stop that one's nodes, and restart the founders once with --set founding_wait_ms=0"
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Whether a cluster was founded on purpose, or by empty disks of another cluster that reached them too late.
+//! A record in the logs and snapshots of level 5. It is kept so that those open, and decides nothing.
 
 use bincode::{Decode, Encode};
 use proto::NodeId;
@@ -7,7 +7,7 @@ use proto::NodeId;
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[non_exhaustive]
 pub enum FoundingVerdict {
-    /// Another cluster called a founder as its member while this one was new, so this one serves no keys.
+    /// Another cluster called a founder as its member while this one was new.
     Contested {
         /// The caller.
         by: NodeId,

@@ -126,7 +126,6 @@ pub use balancer::{BalanceSummary, NodeBalance, ShardBalancer, balancing_obstacl
 pub use cluster_change::{ClusterChange, ClusterCommand};
 pub use controller::Controller;
 pub use disk_conflict::DiskConflict;
-pub use founding::FoundingVerdict;
 pub use given_up::GivenUpGroup;
 pub use handle::builds::{NodeBuilds, check_all_support_level};
 pub use handle::{ControllerHandle, ControllerHandleConfig, ExecuteError, InitialClusterLayout};

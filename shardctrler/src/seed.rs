@@ -23,6 +23,9 @@ pub enum SeedQueryError {
     /// The seed has this node's id. Choose another.
     #[error("{0}")]
     NumberInUse(String),
+    /// The seed runs, and has yet to learn its cluster. Wait, or try another seed.
+    #[error("{0}")]
+    NoMap(String),
     /// Retry, or try another seed.
     #[error("{0}")]
     Unreached(String),
@@ -67,9 +70,9 @@ pub async fn fetch_attributed_map(host: &Host, address: &str) -> Result<Attribut
     host.locate(seed, address);
     match call_node(host, seed, address, &ControllerRpcRequest::Follow { above: Epoch(0), wait_ms: 0 }).await
     {
-        Ok(response) => response.into_map().ok_or_else(|| {
-            SeedQueryError::Unreached(format!("{seed} at {address} does not know the map yet"))
-        }),
+        Ok(response) => response
+            .into_map()
+            .ok_or_else(|| SeedQueryError::NoMap(format!("{seed} at {address} does not know the map yet"))),
         Err(error) => Err(SeedQueryError::Unreached(format!("{seed} at {address}: {error}"))),
     }
 }

@@ -144,6 +144,7 @@ export async function servers(t, more = () => []) {
   for (const [index, process] of nodes.entries()) {
     while (!(await isReady(url(index + 1)))) {
       if (process.exitCode !== null) throw new Error(`node ${index + 1} ended with ${process.exitCode}`);
+      await fetch(`${url(1)}/v1/cluster/founding?confirm=true&timeout=900`, { method: "POST" }).catch(() => null);
       await pause(50);
     }
   }

@@ -2,6 +2,7 @@
 
 mod cluster_settings;
 mod cluster_time;
+mod creation;
 mod cut_off;
 mod descriptors;
 mod dev;

@@ -107,16 +107,13 @@ impl Cluster {
             http: ports.address(2 * index + 1),
         };
         let members: Vec<Member> = (0..shape.nodes).map(member).collect();
-        // No earlier cluster has these ports. It is a variable because an earlier release refuses an unknown flag.
-        let mut founder = shape.program.clone();
-        founder.environment.push(("FLOTILLA_FOUNDING_WAIT_MS".to_owned(), "0".to_owned()));
         let nodes = members.iter().map(|member| {
             let data = directory.path().join(format!("n{}", member.id));
             let settings = [format!("groups={}", shape.groups), Member::list(&members)];
             let mut args = member.flags(&data, settings.into_iter().chain(shape.settings.clone()));
             args.extend(shape.file.iter().flat_map(|file| ["--config".into(), file.display().to_string()]));
             Node::new(member.id, args, member.http.clone(), data.with_extension("log"))
-                .run_by(founder.clone())
+                .run_by(shape.program.clone())
         });
         let peers = members.iter().map(|member| (member.id, member.peer.clone())).collect();
         let (settings, program) = (shape.settings.clone(), shape.program.clone());

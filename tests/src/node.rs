@@ -1,9 +1,12 @@
 //! A test's server, which it starts, queries, kills, stops and restarts. Whatever goes wrong fails the test.
 
+use crate::founding::FoundingRequest;
 use crate::{Process, Program, TEST_TIMEOUT, get_json};
 use serde_json::Value;
 use std::path::PathBuf;
 use std::process::ExitStatus;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A `flotilla server`, running or not. Dropping it kills the process and waits until it is gone.
 #[derive(Debug)]
@@ -12,12 +15,25 @@ pub struct Node {
     http: String,
     token: Option<String>,
     process: Process,
+    /// Whether its next start asks it to found its cluster.
+    is_unfounded: bool,
+    /// Set while the request of an earlier start is repeated.
+    is_founding: Arc<AtomicBool>,
 }
 
 impl Node {
-    /// A node that is not started yet. `args` follow `flotilla server`; the log is added to `log`.
+    /// A node that is not started yet. `args` follow `flotilla server`; the log is added to `log`. If it has `members`, it is asked to
+    /// found their cluster from its first start until that has happened, and never again.
     pub fn new(id: u64, args: Vec<String>, http: String, log: PathBuf) -> Self {
-        Self { id, http, token: None, process: Process::new(Program::default(), "server", args, log) }
+        let process = Process::new(Program::default(), "server", args, log);
+        Self { id, http, token: None, process, is_unfounded: true, is_founding: Arc::default() }
+    }
+
+    /// Sets whether it is asked to found a cluster from its next start on, as a new node is.
+    pub fn set_founding(&mut self, is_asked: bool) {
+        self.is_founding.store(false, Ordering::Relaxed);
+        self.is_founding = Arc::default();
+        self.is_unfounded = is_asked;
     }
 
     /// The same node, run by `program`.
@@ -86,6 +102,15 @@ impl Node {
     /// If it runs already or cannot be started.
     pub fn start(&mut self) {
         self.process.start().expect("the binary can be started");
+        // Its address and settings may have changed since a request that is still repeated.
+        let is_asked = self.is_unfounded || self.is_founding.load(Ordering::Relaxed);
+        self.set_founding(false);
+        if let Some(request) =
+            FoundingRequest::for_server(&self.http, &self.process.args).filter(|_| is_asked)
+        {
+            self.is_founding.store(true, Ordering::Relaxed);
+            request.spawn(self.is_founding.clone());
+        }
     }
 
     /// SIGKILL, and waits until the process is gone: as a power failure, except that the system's cache survives.
@@ -157,6 +182,7 @@ impl Node {
         if let Err(error) = self.process.ready(&self.http, TEST_TIMEOUT).await {
             panic!("n{}: {error}", self.id);
         }
+        self.set_founding(false);
     }
 
     /// The whole log since the node was made.
@@ -167,5 +193,11 @@ impl Node {
     /// The log's last lines.
     pub fn log_end(&self) -> String {
         self.process.log_end()
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.set_founding(false);
     }
 }

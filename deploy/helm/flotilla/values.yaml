@@ -2,7 +2,7 @@
 
 # The number of nodes, at least 3. Before you lower it, drain and delete the last nodes.
 replicas: 3
-# Whether nodes 1 to 3 found a cluster if all three have empty volumes. `auto` ends that at the first upgrade that finds a ready pod.
+# Whether a Job founds a cluster of nodes 1 to 3 if their volumes are empty. `auto` does that once, at the installation.
 bootstrap: auto
 # Part of the nodes' addresses, so set it before the installation.
 clusterDomain: cluster.local
@@ -30,6 +30,8 @@ firstToken:
   # A secret with the output of `flotilla token first`. Without one, the chart generates a token.
   existingSecret: ""
   key: first-token
+# A secret whose key `recovery-key` has 32 random bytes in Base64. Without one, the chart generates a recovery key.
+recoveryKeySecret: ""
 
 # Services with a port of their own. Each takes `enabled`, `port`, a TLS `mode`, more `listeners`, and `public` to admit callers
 # without a token:

@@ -27,8 +27,12 @@ impl NodeKeyFilter {
     /// Whether a key only describes a node.
     pub(crate) fn is_node_key(&self, space: &str, key: &[u8]) -> bool {
         match space {
-            // The sealed signing key is restored only together with the key itself.
-            access::SPACE => kvserver::is_node_token(key) || key == kvserver::SEALED_SIGNING_KEY.as_bytes(),
+            // The sealed signing key is restored only together with the key itself, and a cluster keeps its own recovery key.
+            access::SPACE => {
+                let of_recovery =
+                    [kvserver::SEALED_SIGNING_KEY, kvserver::RECOVERY_PUBLIC_KEY].map(str::as_bytes);
+                kvserver::is_node_token(key) || of_recovery.contains(&key)
+            }
             // Its key is restored apart from the others.
             CLOCK_SPACE => true,
             // The first request to the etcd endpoint creates its tree, even a health check.

@@ -254,9 +254,7 @@ fn print_next_steps(
         ));
     }
     print_note(match (plan.is_local(), is_new) {
-        (true, true) => {
-            "start each node with `flotilla server --config FOLDER/flotilla.toml`, then run `flotilla ready`"
-        }
+        (true, true) => "start each node with `flotilla server --config FOLDER/flotilla.toml`",
         (true, false) => "start added nodes; if settings have changed, restart the others one at a time",
         (false, true) => {
             "copy each folder's files to /etc/flotilla on its machine, and run `systemctl enable --now flotilla` there"
@@ -265,6 +263,12 @@ fn print_next_steps(
             "copy each folder's files to /etc/flotilla; if settings have changed, restart one node at a time"
         }
     });
+    if is_new {
+        let nodes = Vec::from_iter(plan.http_addresses()).join(",");
+        print_note(&format!(
+            "once they all run, found the cluster: `flotilla cluster create --nodes {nodes}`"
+        ));
+    }
     Ok(())
 }
 

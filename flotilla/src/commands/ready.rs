@@ -64,7 +64,11 @@ pub(crate) async fn run(args: ReadyArgs) -> Result<ExitCode, Failure> {
 ///
 /// # Errors
 /// Why it was not ready at the deadline.
-async fn wait_until_ready(http: &reqwest::Client, node: &str, until: Instant) -> Result<(), String> {
+pub(super) async fn wait_until_ready(
+    http: &reqwest::Client,
+    node: &str,
+    until: Instant,
+) -> Result<(), String> {
     let mut missing = "did not answer in time".to_owned();
     while let Ok(result) = timeout_at(until, probe(http, node)).await {
         match result {

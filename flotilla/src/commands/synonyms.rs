@@ -22,7 +22,7 @@ const COMMANDS: &[(&str, &[&str], &[&str])] = &[
     ("", &["import", "load"], &["kv import"]),
     ("", &["export", "dump"], &["kv export"]),
     ("", &["snapshot", "save"], &["backup"]),
-    ("", &["info", "health", "ps", "cluster"], &["status"]),
+    ("", &["info", "health", "ps"], &["status"]),
     ("", &["diagnose"], &["doctor"]),
     ("", &["scrub", "fsck"], &["verify"]),
     ("", &["demo", "demos", "simulate"], &["lab"]),

@@ -103,13 +103,14 @@ async fn serve_program(
 ) -> Result<ExitCode, Failure> {
     // Runs before anything exists that would need cleanup.
     let mut signals = ForwardedSignalReceiver::install_handlers()?;
-    let data = place.insert(DevDirectory::create_or_reuse(args)?).absolute_path()?;
+    let place = place.insert(DevDirectory::create_or_reuse(args)?);
+    let data = place.absolute_path()?;
     if args.secure {
         secure_nodes(&mut configs, &data)?;
     }
     let (_, drivers) = create_drivers(configs.clone(), &data, context.files, &context.log)?;
     let (end, mut running) = tokio::select! {
-        nodes = start_cluster(drivers, |_| String::new()) => supervise_nodes(nodes?),
+        nodes = start_cluster(drivers, place, |_| String::new()) => supervise_nodes(nodes?),
         code = signals.wait_for_termination() => return Ok(code),
     };
     let ended = run_program(args, &configs, &data, context, &mut signals, &mut running).await;
@@ -186,7 +187,7 @@ async fn serve_until_signal(
     };
     let (_, drivers) = create_drivers(configs.clone(), data, context.files, &context.log)?;
     let (end, mut running) = tokio::select! {
-        nodes = start_cluster(drivers, greeting) => supervise_nodes(nodes?),
+        nodes = start_cluster(drivers, place, greeting) => supervise_nodes(nodes?),
         _ = signals.recv() => return Ok(ExitCode::SUCCESS),
     };
     tokio::select! {
@@ -250,6 +251,8 @@ fn create_drivers(
         let first_token = read_first_token(&config)?;
         let traces = config.traces.export_config().map_err(Failure::Usage)?;
         let mut node_config: NodeConfig = (&config).into();
+        // The directory records whether the cluster was founded, also for a single node.
+        node_config.founds_without_request = false;
         descriptors::cap_connections(files, &mut node_config);
         let tls =
             Arc::new(Tls::new(config.tls.mode, config.tls.to_tls_settings()).map_err(Failure::from_error)?);
@@ -259,7 +262,6 @@ fn create_drivers(
             settings: config.services.0,
             chunks: config.chunks,
             founding_replicas: config.replicas,
-            founding_wait: Duration::ZERO,
             log: log.clone(),
             playground: Some(playground.clone()),
             access,
@@ -277,10 +279,11 @@ fn create_drivers(
 /// started nodes.
 async fn start_cluster(
     drivers: Vec<DevNodeDriver>,
+    place: &DevDirectory,
     greeting: impl FnOnce(&[PartStatus]) -> String,
 ) -> Result<Vec<(DevNodeDriver, RunningNode)>, Failure> {
     let mut nodes = Vec::new();
-    let outcome = start_nodes(drivers, &mut nodes)
+    let outcome = start_nodes(drivers, place, &mut nodes)
         .await
         .and_then(|()| print_text(&greeting(&nodes[0].1.service_parts())));
     if let Err(error) = outcome {
@@ -296,11 +299,17 @@ async fn start_cluster(
 
 async fn start_nodes(
     drivers: Vec<DevNodeDriver>,
+    place: &DevDirectory,
     nodes: &mut Vec<(DevNodeDriver, RunningNode)>,
 ) -> Result<(), Failure> {
     for driver in drivers {
         let node = driver.start_node().await?;
         nodes.push((driver, node));
+    }
+    if place.is_unfounded() {
+        let (driver, node) = &nodes[0];
+        driver.found_cluster(node).await?;
+        place.record_founding()?;
     }
     // Together: this starts the services, and a node with a new disk needs those of the others.
     try_join_all(nodes.iter().map(|(driver, node)| driver.wait_ready(node))).await.map(drop)

@@ -22,7 +22,6 @@ use service_host::{
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 use tls::Tls;
 use tokio::sync::oneshot;
 use traces::Tracer;
@@ -38,8 +37,6 @@ pub(crate) struct ServiceStartupContext {
     pub(crate) chunks: chunks::Config,
     /// The replication factor, if the node founds a cluster.
     pub(crate) founding_replicas: u32,
-    /// How long it listens for a cluster that calls it, before it founds one.
-    pub(crate) founding_wait: Duration,
     /// The last lines of this process's log.
     pub(crate) log: Arc<LogTail>,
     /// In `flotilla dev`.
@@ -72,7 +69,6 @@ pub(crate) fn create_service_hooks(
         custom_settings,
         chunks,
         founding_replicas,
-        founding_wait,
         log,
         playground,
         access,
@@ -148,7 +144,6 @@ pub(crate) fn create_service_hooks(
     let hooks = ServiceHttpHooks::new(mount)
         .with_cut_off_detection()
         .with_founding_replicas(founding_replicas)
-        .with_founding_wait(founding_wait)
         .with_chunk_lane(lane, chunk_handler)
         .with_close_hook(move || chunk_disk.close())
         .with_required_spaces(spaces.filter_map(|space| Some((space.name, space.removal_refusal?))))

@@ -20,6 +20,10 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// The most mistakes that are reported ahead of the interval, for one wait.
 const EARLY_MISTAKES_MAX: usize = 16;
 
+/// What a node on a new data directory waits for.
+const AWAITED: &str = "the data directory is new, so this node waits for its cluster or for `flotilla cluster create`. If it should \
+                       have data, mount its volume instead";
+
 /// Runs as long as the node does.
 pub(crate) async fn log_unreadiness_loop(
     node: &Node,
@@ -28,7 +32,7 @@ pub(crate) async fn log_unreadiness_loop(
     tls: &Tls,
 ) -> Infallible {
     if node.peer_addresses().is_none() {
-        readiness.override_unready_reason(Some(format!("{} yet", UnreadyCause::NotFormed)));
+        readiness.override_unready_reason(Some(format!("{} yet: {AWAITED}", UnreadyCause::NotFormed)));
     }
     let mut schedule = UnreadyLogSchedule::default();
     loop {
@@ -42,11 +46,7 @@ pub(crate) async fn log_unreadiness_loop(
         }
         let explanation = replicas.clone().err().map(|missing| match node.peer_addresses() {
             Some(_) => diagnosis.describe_with_state(&missing),
-            None if diagnosis.absent.is_empty() => diagnosis.describe_with_state(&format!(
-                "{}: all members answer here, and the one with the lowest id must reach all of its own; see its log",
-                UnreadyCause::NotFormed
-            )),
-            None => diagnosis.describe_with_state(UnreadyCause::NotFormed.phrase()),
+            None => format!("{}; {AWAITED}", diagnosis.describe_with_state(UnreadyCause::NotFormed.phrase())),
         });
         readiness.override_unready_reason(explanation);
         match readiness.combine_readiness(replicas) {

@@ -19,11 +19,14 @@ fn folders_and_profile_make_a_cluster() {
         let config = format!("--config={}/orders/{host}/flotilla.toml", home.display());
         let mut node = Process::new(flotilla(), "server", vec![config], home.join(host));
         node.start().unwrap();
+        // For an added node, this finds the cluster.
+        succeed("cluster create");
         assert!(succeed("ready --timeout 1m").contains(host), "{}", node.log_end());
         node
     };
     succeed(&format!("init orders 127.0.0.1 --port {port}"));
     let first = start("127.0.0.1");
+    assert!(home.join("flotilla/profiles/orders.recovery-key").exists());
     succeed("kv put greeting hello");
     assert_eq!(run_in(home, "kv get greeting --token-file orders/127.0.0.1/first-token").code(), Some(1));
     let token = succeed("token rotate admin --keep 1m");

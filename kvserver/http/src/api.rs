@@ -16,6 +16,7 @@ mod counters;
 mod cursor;
 mod dispatch;
 mod error_responses;
+mod founding;
 mod give_up;
 mod groups;
 mod headers;
@@ -87,6 +88,7 @@ pub(crate) fn routes() -> Vec<Route> {
         backup_schedule::routes(),
         restore_points::routes(),
         identity::routes(),
+        founding::routes(),
         revisions::routes(),
         tokens::routes(),
         status::routes(),

@@ -49,7 +49,7 @@ pub use service::restore_point_status::write_restore_point_metrics;
 pub use service::topology::topology_for_clients;
 pub use service::watch::wait_for_changes;
 pub use tokens::{
-    IMPORTED_SECRET_PREFIX, INACTIVE_TOKEN_PREFIX, RecoveryKey, SEALED_SIGNING_KEY, TOKEN_KEY_PREFIX,
-    TokenStore, fresh_token, imported_marker_key, is_node_token,
+    IMPORTED_SECRET_PREFIX, INACTIVE_TOKEN_PREFIX, RECOVERY_PUBLIC_KEY, RecoveryKey, SEALED_SIGNING_KEY,
+    TOKEN_KEY_PREFIX, TokenStore, fresh_token, imported_marker_key, is_node_token,
 };
 pub use writer_identity::WriterIdentity;

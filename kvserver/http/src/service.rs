@@ -7,6 +7,7 @@ mod backup;
 pub(crate) mod backup_status;
 mod batch;
 mod controller_rebuild;
+mod founding;
 mod give_up;
 mod identity;
 mod last_change;
@@ -33,6 +34,7 @@ pub use batch::BatchWithDeadline;
 pub use cluster_health::map::*;
 pub use cluster_health::status::*;
 pub use controller_rebuild::{ControllerRebuildJson, RebuiltGroupJson};
+pub use founding::{FoundingError, FoundingJson};
 pub use give_up::{GivenUpGroupJson, GivenUpGroupsJson, RecreationRequest, RecreationStep};
 pub use identity::{ClusterIdentityJson, DiskConflictJson, ForeignNodeJson};
 pub use last_change::KeyLastChangeJson;
@@ -309,6 +311,23 @@ pub trait NodeApi: Send + Sync + 'static {
     /// If this node has no map yet.
     fn upgrade(&self, _deadline: Instant) -> BoxFuture<'_, Result<UpgradeJson, Error>> {
         Box::pin(async { Ok(UpgradeJson::default()) })
+    }
+
+    /// Describes the cluster that this node belongs to or would found, and founds it if `is_confirmed`. It can be repeated.
+    ///
+    /// # Errors
+    /// [`FoundingError`].
+    fn found_cluster(
+        &self,
+        _is_confirmed: bool,
+        _deadline: Instant,
+    ) -> BoxFuture<'_, Result<FoundingJson, FoundingError>> {
+        Box::pin(async { Err(FoundingError::Pending("this node founds no cluster".to_owned())) })
+    }
+
+    /// Whether `token` is the first admin's, which the operator gave to this node. It may have been revoked since.
+    fn is_first_token(&self, _token: &access::Token) -> bool {
+        false
     }
 
     /// The cluster that this node belongs to. It asks no other node.

@@ -10,7 +10,7 @@ mod store;
 
 pub(crate) use leases::LeaseOwnerKeyBuilder;
 pub use recovery_key::RecoveryKey;
-pub use signing::SEALED_SIGNING_KEY;
+pub use signing::{RECOVERY_PUBLIC_KEY, SEALED_SIGNING_KEY};
 pub use store::{
     IMPORTED_PREFIX as IMPORTED_SECRET_PREFIX, INACTIVE_TOKEN_PREFIX, TOKENS as TOKEN_KEY_PREFIX, TokenStore,
     fresh_token, imported_marker_key, is_node_token,

@@ -14,18 +14,19 @@ use crate::routing::stamps::SessionStampAllocator;
 use crate::service::{
     ActiveLeaseStatus, ClusterIdentityJson, ClusterNodeAddress, ClusterRoutingView, ClusterViewGroup,
     ControllerRebuildJson, DiskConflictJson, DiskSpaceStatus, EndedMoveStatus, ExtraMetricsHook,
-    FollowerStatus, ForeignNodeJson, GroupReplicaStatus, GroupVerificationJson, HotKey, LeaderTransferError,
-    MetricKind, MetricsText, MoveStatus, NodeApi, NodeStatus, ReceiptStore, RecreationRequest,
-    RequestByteLimits, Role, ShardListJson, SnapshotStatus, SpacesJson, UpgradeJson, VerificationStep,
-    WatchTarget, WatchedKeyStatus,
+    FollowerStatus, ForeignNodeJson, FoundingError, FoundingJson, GroupReplicaStatus, GroupVerificationJson,
+    HotKey, LeaderTransferError, MetricKind, MetricsText, MoveStatus, NodeApi, NodeStatus, ReceiptStore,
+    RecreationRequest, RequestByteLimits, Role, ShardListJson, SnapshotStatus, SpacesJson, UpgradeJson,
+    VerificationStep, WatchTarget, WatchedKeyStatus,
 };
+use crate::startup::founding::ClusterFounder;
 use crate::startup::voter_readiness::VoterRecoveryReadinessGate;
 use crate::tokens::LoadedTokens;
 use crate::transactions::InternalShardClient;
 use crate::transactions::coordinator::TransactionCoordinator;
 use crate::verification::GroupVerifier;
 use crate::watching::dispatcher::WatchDispatcher;
-use access::RequestMemory;
+use access::{RequestMemory, Token};
 use futures_util::future::{BoxFuture, FutureExt};
 use kvserver_http::CUT_OFF_REASON;
 use kvserver_machine::{KvMachine, StoreUsage};
@@ -95,6 +96,9 @@ pub(crate) struct NodeService {
     pub(super) controller: Arc<ControllerHandle>,
     pub(super) leadership: Arc<LeaderTransferHandler>,
     pub(super) rebuilder: Arc<ControllerRebuilder>,
+    pub(super) founder: Arc<ClusterFounder>,
+    /// The token of `access.first_token_file`.
+    pub(super) first_token: Option<Token>,
     pub(super) moves: Arc<MoveProgressTracker>,
     pub(super) voter_readiness: Arc<VoterRecoveryReadinessGate>,
     pub(super) stamps: SessionStampAllocator,
@@ -135,6 +139,7 @@ impl NodeService {
         voter_readiness: Arc<VoterRecoveryReadinessGate>,
         leadership: Arc<LeaderTransferHandler>,
         rebuilder: Arc<ControllerRebuilder>,
+        founder: Arc<ClusterFounder>,
     ) -> Self {
         let http_time_max = Duration::from_millis(config.http.timeout_ms_max);
         Self {
@@ -144,6 +149,8 @@ impl NodeService {
             controller,
             leadership,
             rebuilder,
+            founder,
+            first_token: None,
             moves: Arc::default(),
             voter_readiness,
             stamps: SessionStampAllocator::default(),
@@ -407,6 +414,20 @@ impl NodeApi for NodeService {
         .boxed()
     }
 
+    fn found_cluster(
+        &self,
+        is_confirmed: bool,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<FoundingJson, FoundingError>> {
+        Box::pin(async move {
+            if is_confirmed { self.founder.found(deadline).await } else { self.founder.describe() }
+        })
+    }
+
+    fn is_first_token(&self, token: &Token) -> bool {
+        self.first_token.as_ref().is_some_and(|first| first.digest().is(&token.digest()))
+    }
+
     fn cluster_identity(&self) -> ClusterIdentityJson {
         let host = &self.router.host;
         let foreign = host.foreign_nodes().into_iter().map(|(node, peer)| ForeignNodeJson::new(node.0, peer));
@@ -422,16 +443,7 @@ impl NodeApi for NodeService {
     }
 
     fn raise_revisions(&self, floor: Revision, deadline: Instant) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move {
-            self.coordinator.raise_revisions(floor, deadline).await?;
-            // A cluster that continues above another replaces it on purpose, so that one's nodes must not contest it.
-            if self.level() >= FormatLevel::FOUNDING_VERDICTS && self.attributes().founding.is_none() {
-                let change = ClusterChange::JudgeFounding(shardctrler::FoundingVerdict::Confirmed);
-                let confirmed = self.change_cluster(None, change, deadline).await;
-                confirmed.map_err(|error| Error::new(proto::Code::Unavailable, error.to_string()))?;
-            }
-            Ok(())
-        })
+        Box::pin(self.coordinator.raise_revisions(floor, deadline))
     }
 
     fn level(&self) -> FormatLevel {
@@ -825,6 +837,7 @@ mod tests {
         let stored_map =
             Arc::new(MapPersister::new(Arc::new(raftstore::SimulatedDisk::new()), controller.clone()));
         let (host, replicas) = (router.host.clone(), router.replicas.clone());
+        let founder = Arc::new(ClusterFounder::new(&config, host.clone(), controller.clone()));
         let rebuilder =
             Arc::new(ControllerRebuilder { host, controller: controller.clone(), replicas, stored_map });
         (
@@ -835,6 +848,7 @@ mod tests {
                 voter_readiness.into(),
                 leadership,
                 rebuilder,
+                founder,
             ),
             tasks,
         )

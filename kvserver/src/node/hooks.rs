@@ -9,7 +9,6 @@ use raftstore::PeerRequestHandler;
 use shardctrler::bounds::REPLICATION_FACTOR_DEFAULT;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Builds the services' routes, given the node.
 pub(super) type ServiceRouteFactory = Box<dyn FnOnce(Arc<dyn NodeApi>) -> Vec<ServiceRoute> + Send>;
@@ -24,7 +23,6 @@ pub struct ServiceHttpHooks {
     pub(super) required_spaces: BTreeMap<&'static str, &'static str>,
     pub(super) detects_cut_off: bool,
     pub(super) founding_replicas: u32,
-    pub(super) founding_wait: Duration,
     pub(super) close_hooks: Vec<CloseHook>,
 }
 
@@ -40,7 +38,6 @@ impl ServiceHttpHooks {
             chunks: None,
             detects_cut_off: false,
             founding_replicas: REPLICATION_FACTOR_DEFAULT,
-            founding_wait: Duration::ZERO,
             close_hooks: Vec::new(),
         }
     }
@@ -55,13 +52,6 @@ impl ServiceHttpHooks {
     #[must_use]
     pub fn with_founding_replicas(self, founding_replicas: u32) -> Self {
         Self { founding_replicas, ..self }
-    }
-
-    /// Sets how long a founder on a new disk listens for a cluster that calls it as a member, which it then joins; by default not at all.
-    /// Unless it is zero, such a call in the first hour takes the new cluster out of service.
-    #[must_use]
-    pub fn with_founding_wait(self, founding_wait: Duration) -> Self {
-        Self { founding_wait, ..self }
     }
 
     /// Lets `readiness` decide what `/readyz` answers.

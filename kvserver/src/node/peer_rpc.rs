@@ -17,6 +17,7 @@ use crate::routing::router::{
     SPACE_BATCH_SERVICE, TRACED_SERVICE,
 };
 use crate::routing::spaces::local_space_reports;
+use crate::startup::founding::{ClusterFounder, FOUNDING_SERVICE};
 use crate::startup::member_list::{self, MEMBER_LIST_SERVICE};
 use crate::tokens::{LoadedTokens, TOKEN_COPY_SERVICE};
 use crate::verification::{GroupVerifier, VERIFICATION_SERVICE};
@@ -39,6 +40,7 @@ pub(super) struct PeerRpcHandler {
     pub(super) controller: Weak<ControllerHandle>,
     pub(super) source: Arc<MoveSourceServer>,
     pub(super) rebuilder: Weak<ControllerRebuilder>,
+    pub(super) founder: Weak<ClusterFounder>,
     pub(super) leadership: Weak<LeaderTransferHandler>,
     pub(super) chunks: Option<Arc<dyn PeerRequestHandler>>,
     /// The ids in `members`, on a first member that knew no cluster at its start.
@@ -77,6 +79,12 @@ impl PeerRequestHandler for PeerRpcHandler {
             && let Some(rebuilder) = self.rebuilder.upgrade()
         {
             return async move { rebuilder.serve(&body).await }.boxed();
+        }
+        if service == FOUNDING_SERVICE
+            && let Some(founder) = self.founder.upgrade()
+        {
+            founder.renew_permit();
+            return std::future::ready(Ok(Bytes::new())).boxed();
         }
         if service == TOKEN_COPY_SERVICE {
             let copy = self.loaded_tokens.borrow().to_copy();

@@ -17,9 +17,9 @@ use crate::routing::shard_traffic::ShardTrafficCounters;
 use crate::routing::spaces::SpaceDirectory;
 use crate::startup::cluster_info::StartupClusterInfo;
 use crate::startup::cluster_shape;
+use crate::startup::founding::ClusterFounder;
 use crate::startup::known_peers::PersistedPeerList;
 use crate::startup::level;
-use crate::startup::probation;
 use crate::startup::stored_map::MapPersister;
 use crate::startup::voter_readiness::VoterRecoveryReadinessGate;
 use crate::tokens::{LoadedTokens, TokenSyncTask, serve_token_reads};
@@ -53,12 +53,13 @@ pub(super) struct PeerServices {
     pub(super) move_source: Arc<MoveSourceServer>,
     pub(super) leadership: Arc<LeaderTransferHandler>,
     pub(super) rebuilder: Arc<ControllerRebuilder>,
+    pub(super) founder: Arc<ClusterFounder>,
     pub(super) loaded_tokens: watch::Sender<LoadedTokens>,
 }
 
 impl NodeStartup {
-    /// Gives the host and the disk what the node knows of its cluster. Returns whether the node is on [`probation`].
-    pub(super) async fn record_membership(&self, founding_wait: Duration) -> Result<bool, StartError> {
+    /// Gives the host and the disk what the node knows of its cluster.
+    pub(super) async fn record_membership(&self) -> Result<(), StartError> {
         let Self { config, cluster, host, disk } = self;
         // Before any wait: the host already listens, and another cluster would take this disk for a new one.
         if cluster.was_admitted() {
@@ -70,8 +71,7 @@ impl NodeStartup {
             known.save(disk).await?;
         }
         register_addresses(config, host, cluster.known_peers.as_ref());
-        let may_found = cluster.is_founder() && host.cluster_id().is_none();
-        Ok(probation::begin_or_resume(disk, may_found && !founding_wait.is_zero()).await?)
+        Ok(())
     }
 
     /// Only a founder creates a replica here; the reconciler opens one that the map assigns later.
@@ -164,10 +164,12 @@ impl NodeStartup {
             replicas: replicas.clone(),
             stored_map,
         });
+        let founder = Arc::new(ClusterFounder::new(config, host.clone(), controller.clone()));
         let loaded_tokens = watch::Sender::new(LoadedTokens::default());
         host.set_services(Arc::new(PeerRpcHandler {
             loaded_tokens: loaded_tokens.subscribe(),
             rebuilder: Arc::downgrade(&rebuilder),
+            founder: Arc::downgrade(&founder),
             chunks,
             router: Arc::downgrade(router),
             controller: Arc::downgrade(controller),
@@ -175,7 +177,7 @@ impl NodeStartup {
             leadership: Arc::downgrade(&leadership),
             first_members: config.members.keys().copied().filter(|_| cluster.is_founder()).collect(),
         }));
-        PeerServices { move_source, leadership, rebuilder, loaded_tokens }
+        PeerServices { move_source, leadership, rebuilder, founder, loaded_tokens }
     }
 
     /// Reads whether readiness waits for this node's votes; a new disk stores that it does.

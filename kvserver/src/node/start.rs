@@ -5,7 +5,7 @@
 //! | lock the data directory | No other process writes what the next phases read. |
 //! | [load the cluster's facts](StartupClusterInfo::load) | A stale disk is wiped while its log is closed. |
 //! | start the host | It tolerates damage only if the node has peers to rebuild from. |
-//! | [record the membership](NodeStartup::record_membership) | A wrong shard count is refused before a group opens. A founder's probation is durable before it founds anything. |
+//! | [record the membership](NodeStartup::record_membership) | A wrong shard count is refused before a group opens. |
 //! | [follow the controller](NodeStartup::follow_controller) | All later parts watch its map, which may arrive at any time. |
 //! | [serve peers](NodeStartup::serve_peers) | Founders ask each other before there is a map. A request for a replica that is not open has no effect. |
 //! | [load the readiness gate](NodeStartup::load_voter_readiness) | A new disk stores that it waits before `/readyz` answers, and before the reconciler records it as a member. |
@@ -174,12 +174,12 @@ impl Node {
         hooks: ServiceHttpHooks,
     ) -> Result<Self, StartError> {
         request_memory.refusals().forward_to(startup.host.refusals());
-        let is_on_probation = startup.record_membership(hooks.founding_wait).await?;
+        startup.record_membership().await?;
         let controller_replica = startup.open_controller_replica().await?;
         let (controller, mut tasks) =
             startup.follow_controller(controller_replica.clone(), hooks.founding_replicas);
         let router = startup.build_router(&controller, &parts);
-        let PeerServices { move_source, leadership, rebuilder, loaded_tokens } =
+        let PeerServices { move_source, leadership, rebuilder, founder, loaded_tokens } =
             startup.serve_peers(&router, &controller, hooks.chunks, &mut tasks);
 
         let readiness = startup.load_voter_readiness().await?;
@@ -187,17 +187,26 @@ impl Node {
             is_renewed: startup.cluster.was_wiped,
             request_memory,
             loaded_tokens,
+            first_token: parts.first_token.clone(),
             more_metrics: parts.metrics.take(),
             readiness_hook: hooks.readiness,
             certified_hosts: hooks.certified_hosts,
             removal_hook: hooks.removal,
             required_spaces: hooks.required_spaces,
-            ..NodeService::new(&startup.config, router.clone(), controller, readiness, leadership, rebuilder)
+            ..NodeService::new(
+                &startup.config,
+                router.clone(),
+                controller,
+                readiness,
+                leadership,
+                rebuilder,
+                founder,
+            )
         });
         let server = startup.serve_clients(&frontend, parts, hooks.routes, &mut tasks).await?;
 
         let mut spawner = TaskSpawner { startup, frontend: &frontend, tasks: &mut tasks };
-        spawner.spawn_formation(controller_replica, hooks.founding_wait, is_on_probation);
+        spawner.spawn_formation(controller_replica);
         let discards = spawner.spawn_verification();
         spawner.spawn_shard_moves(move_source, &discards);
         spawner.spawn_request_maintenance(hooks.detects_cut_off);

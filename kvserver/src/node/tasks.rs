@@ -13,7 +13,6 @@ use crate::reconcile::membership_driver::MembershipDriver;
 use crate::reconcile::replica_reconciler::ReplicaReconciler;
 use crate::reconcile::space_driver::SpaceListPropagator;
 use crate::replica::ReplicaSizeLimits;
-use crate::startup::probation::FounderProbation;
 use crate::startup::stale_disk::StaleDiskWipeScheduler;
 use crate::startup::{formation, join};
 use crate::transactions::InternalShardClient;
@@ -25,7 +24,6 @@ use raftstore::Group;
 use shardctrler::ControllerMachine;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Duration;
 use tokio::task::{AbortHandle, JoinSet};
 
 /// Spawns the background tasks of a node that already listens.
@@ -37,28 +35,11 @@ pub(super) struct TaskSpawner<'a> {
 
 impl TaskSpawner<'_> {
     /// Founds the cluster, or looks for it.
-    pub(super) fn spawn_formation(
-        &mut self,
-        controller_replica: Option<Group<ControllerMachine>>,
-        founding_wait: Duration,
-        is_on_probation: bool,
-    ) {
-        let NodeStartup { config, cluster, host, disk } = self.startup;
-        let controller = &self.frontend.controller;
+    pub(super) fn spawn_formation(&mut self, controller_replica: Option<Group<ControllerMachine>>) {
+        let NodeStartup { config, cluster, host, .. } = self.startup;
+        let NodeService { controller, founder, .. } = self.frontend;
         if let Some(group) = controller_replica.filter(|_| cluster.is_founder()) {
-            let members = config.members.clone();
-            self.tasks.spawn_boxed(formation::init_controller_members(
-                host.clone(),
-                controller.clone(),
-                group,
-                members,
-                founding_wait,
-            ));
-        }
-        if is_on_probation {
-            let (host, controller, disk) = (host.clone(), controller.clone(), disk.clone());
-            let is_confirmed = founding_wait.is_zero();
-            self.tasks.spawn_boxed(FounderProbation { host, controller, disk, is_confirmed }.run());
+            self.tasks.spawn_boxed(formation::init_controller_members(founder.clone(), group));
         }
         if let Some(join) = &config.join {
             self.tasks.spawn_boxed(join::poll_seeds_while_isolated(

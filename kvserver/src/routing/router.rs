@@ -50,7 +50,7 @@ use proto::{
 };
 use raftstore::mutation::{Mutation, is_on};
 use raftstore::{CallError, CallRejection, Host, random};
-use shardctrler::{ClusterAttributes, DiskConflict};
+use shardctrler::ClusterAttributes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -338,9 +338,6 @@ impl GroupRequestRouter {
         items: &[&Item<'_>],
         terms: BatchRoutingOptions<'_>,
     ) -> (RoutedReplies, bool) {
-        if let Some(refusal) = self.refusal_if_contested() {
-            return (RoutedReplies::from_errors(items, |_| refusal.clone()), false);
-        }
         let (routed, sent_on) = match self.replica_of(id) {
             Some(replica) => self.route_with_local_replica(map, &replica, items, terms).await,
             None if terms.forward => (self.forward_to_leader(map, id, None, items, terms).await, true),
@@ -351,12 +348,6 @@ impl GroupRequestRouter {
             self.routes.learn_from_error(id, &error.code);
         }
         (routed, sent_on)
-    }
-
-    /// A cluster that may have been founded by mistake refuses reads too: it would deny keys that the other one has.
-    fn refusal_if_contested(&self) -> Option<Error> {
-        let conflict = DiskConflict::of_cluster(&self.attributes.borrow())?;
-        Some(Error::new(Code::Unavailable, format!("{conflict}; {}", conflict.advice())))
     }
 
     /// Routes items of a group that has a local replica.

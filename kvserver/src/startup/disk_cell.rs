@@ -102,7 +102,7 @@ impl DurableFlag {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::startup::{level, probation, stale_disk, voter_readiness};
+    use crate::startup::{level, stale_disk, voter_readiness};
     use proto::GroupId;
     use raftstore::SimulatedDisk;
 
@@ -112,7 +112,6 @@ mod tests {
         for (flag, name, golden) in [
             (stale_disk::DUE, "renewal", &b"\x01due"[..]),
             (voter_readiness::WAITS, "restoration", b"\x01waits"),
-            (probation::RUNS, "probation", b"\x01runs"),
             (level::IMPLIED, "levels", b"\x01implied"),
         ] {
             assert_eq!(flag.cell, name);

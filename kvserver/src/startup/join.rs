@@ -28,6 +28,9 @@ const SEEDS_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the wait for seeds is logged.
 const SEEDS_LOG_INTERVAL: Duration = Duration::from_secs(3);
 
+/// How often the wait for seeds that know no cluster is logged.
+const FOUNDING_LOG_INTERVAL: Duration = Duration::from_secs(60);
+
 /// The delay before the node queries the seeds again.
 const SEEDS_RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -151,21 +154,35 @@ async fn wait_until_joinable(
     }
 }
 
-/// The map of the first seed that answers. If none does, the reasons are logged at once.
+/// The map of the first seed that has one. If none does, the reasons are logged at once. It waits as long as a seed answers, because
+/// that seed's cluster may be founded at any time.
 async fn fetch_map_from_seeds(host: &Host, join: &JoinConfig) -> Result<ClusterMap, JoinRejection> {
-    let began = Instant::now();
+    let mut began = Instant::now();
     let mut notice = began;
     loop {
         let mut unreached: BTreeMap<&str, String> = BTreeMap::new();
+        let mut has_answer = false;
         for seed in join.other_seeds() {
             match fetch_cluster_map(host, seed).await {
                 Ok(map) => return Ok(map),
                 Err(SeedQueryError::Refused(why)) => return Err(JoinRejection::Other(why)),
                 Err(SeedQueryError::NumberInUse(why)) => return Err(JoinRejection::IdInUse(why)),
                 Err(SeedQueryError::Unreached(why)) => drop(unreached.insert(seed, why)),
+                Err(SeedQueryError::NoMap(why)) => {
+                    has_answer = true;
+                    unreached.insert(seed, why);
+                }
             }
         }
         let why = unreached.into_values().collect::<Vec<_>>().join("; ");
+        if has_answer {
+            began = Instant::now();
+            if began >= notice {
+                let node = host.node();
+                tracing::warn!(%node, "waits until a seed knows its cluster; a new one needs `flotilla cluster create`: {why}");
+                notice = began + FOUNDING_LOG_INTERVAL;
+            }
+        }
         let left = SEEDS_TIMEOUT.saturating_sub(began.elapsed());
         if left.is_zero() {
             return Err(JoinRejection::Other(JoinFailure::NoSeedAnswered.describe(&why)));

@@ -27,16 +27,17 @@ pub async fn fetch_configured_members(
     proto::decode::<Vec<NodeId>>(&reply).ok().filter(|members| !members.is_empty())
 }
 
-/// Whether `node` at `address` says that it has yet to learn its cluster. Silence is no such answer.
-pub(crate) async fn knows_no_cluster(host: &Host, node: NodeId, address: &str) -> bool {
-    match host.call(node, address, MEMBER_LIST_SERVICE, Bytes::new(), TIMEOUT).await {
+/// Checks that `node` at `address` says that it has yet to learn its cluster. Silence is no such answer.
+pub(super) async fn check_knows_no_cluster(host: &Host, node: NodeId, address: &str) -> Result<(), String> {
+    let knows_none = match host.call(node, address, MEMBER_LIST_SERVICE, Bytes::new(), TIMEOUT).await {
         Ok(reply) => proto::decode::<Vec<NodeId>>(&reply).is_ok_and(|members| !members.is_empty()),
         // A release without this service shows its cluster only by its map.
         Err(CallError::Refused(CallRejection::Unsupported(_))) => {
             fetch_cluster_map(host, address).await.is_err()
         }
-        Err(_) => false,
-    }
+        Err(error) => return Err(format!("{node} at {address} does not answer: {error}")),
+    };
+    if knows_none { Ok(()) } else { Err(format!("{node} at {address} belongs to a cluster")) }
 }
 
 pub(crate) fn encode_member_list(members: Vec<NodeId>) -> Bytes {

@@ -115,7 +115,13 @@ impl TokenSyncTask {
             let secret =
                 if saved.is_some() { Ok(saved) } else { self.store.read_secret(request_deadline()).await };
             match secret {
-                Ok(secret @ Some(_)) => {
+                Ok(secret @ Some(bytes)) => {
+                    // The node that created it may have died before it sealed it.
+                    if saved.is_none()
+                        && let Err(error) = self.store.seal_if_unsealed(bytes, request_deadline()).await
+                    {
+                        tracing::warn!(%error, "cannot check that backups carry the signing key; `flotilla backup` reports it if not");
+                    }
                     self.loaded.send_modify(|loaded| loaded.signing_secret = secret);
                     return self.authenticator.learn_signing_key(secret.map(SigningKey::new));
                 }

@@ -50,8 +50,8 @@ pub enum Mutation {
     CacheOutdatedValue,
     /// A replica that receives a snapshot keeps its own value of a key, whatever its revision.
     ReuseOutdatedValue,
-    /// A node on an empty disk founds a cluster although another calls it as a member.
-    IgnoreCallers,
+    /// Nodes on empty disks found a cluster that no operator has asked for.
+    FoundWithoutRequest,
     /// `recover` orders replicas by term alone, whichever disks were rolled back.
     IgnoreRollbacks,
     /// Restored retention and lifecycle rules run without a review.
@@ -89,7 +89,7 @@ impl Mutation {
 
     /// The others, which only the random operator catches.
     const OF_PROCEDURES: [Self; 6] = [
-        Self::IgnoreCallers,
+        Self::FoundWithoutRequest,
         Self::IgnoreRollbacks,
         Self::ResumeDeletingRules,
         Self::KeepOffsetsBeyondEnd,
@@ -118,7 +118,7 @@ impl Mutation {
             Self::SkipValueFileSync => "skip-value-file-sync",
             Self::CacheOutdatedValue => "cache-outdated-value",
             Self::ReuseOutdatedValue => "reuse-outdated-value",
-            Self::IgnoreCallers => "ignore-callers",
+            Self::FoundWithoutRequest => "found-without-request",
             Self::IgnoreRollbacks => "ignore-rollbacks",
             Self::ResumeDeletingRules => "resume-deleting-rules",
             Self::KeepOffsetsBeyondEnd => "keep-offsets-beyond-end",

@@ -15,7 +15,6 @@ use super::local::LocalNodeContext;
 use super::receive::{IDLE_FACTOR, InboundConnection};
 use super::stats::add_to_counter;
 use crate::locks::lock_mutex;
-use crate::mutation::{Mutation, is_on};
 use crate::network::{Listener, Stream};
 use crate::runtime::poll_on_wake::PollOnWake;
 use bytes::Bytes;
@@ -195,7 +194,7 @@ impl TransportServerState {
                 self.receive_hello(reader).await.ok().filter(|hello| is_asked && hello.claim.is_some());
             hello = second.ok_or_else(|| refuse(HandshakeRejection::Cluster(why)))?;
         }
-        if hello.to != ANY_NODE && !address.is_empty() && !is_on(Mutation::IgnoreCallers) {
+        if hello.to != ANY_NODE && !address.is_empty() {
             identity.record_caller(peer, &address, hello.claim);
         }
         identity.check_peer(*node, hello.from, hello.claim).map_err(refuse)?;

@@ -18,7 +18,7 @@ impl ControllerHandle {
         }
         let map = self.map.borrow().clone()?;
         if self.own_node_view(&map)?.spec.incarnation == self.host.incarnation() {
-            return DiskConflict::of_cluster(&self.attributes.borrow());
+            return None;
         }
         match self.named() {
             Epoch(0) => Some(DiskConflict::Unadmitted),

@@ -9,7 +9,6 @@ use super::{
 use crate::Controller;
 use crate::api::{CONTROLLER_SERVICE, ControllerRpcRequest, ControllerRpcResponse, ShardMovePlan};
 use crate::cluster_change::ClusterCommand;
-use crate::disk_conflict::DiskConflict;
 use crate::failpoint::{Failpoint, hit_failpoint};
 use crate::lineage::ControllerLineage;
 use crate::liveness::NodeFailureDetector;
@@ -133,12 +132,6 @@ impl ControllerHandle {
             // The state machine does not check this, see `check_http_address`. Of two new nodes with one address, the second sees
             // the first.
             ControllerChange::NodeJoin { node: newcomer, spec } => {
-                if *newcomer != node
-                    && let Some(conflict @ DiskConflict::Contested(..)) = self.disk_conflict()
-                {
-                    let why = format!("{node} admits no node, and says: {conflict}");
-                    return ControllerRpcResponse::Executed(Err(ControllerError::Invalid { why }));
-                }
                 if group.leads()
                     && let Err(refused) = self.check_joining_node_build(*newcomer, spec).await
                 {

@@ -90,6 +90,9 @@ class ChartSandbox(harness.Sandbox):
     def secrets(self):
         return [self.pods.secret(f"{NAME}-{suffix}") for suffix in ("token", "authority", "tls")]
 
+    def running_processes(self):
+        return [process.popen for process in self.pods.processes.values() if process.popen.poll() is None]
+
     def count_in_log(self, text):
         return (self.folder / "log").read_text(errors="replace").count(text)
 
@@ -134,6 +137,8 @@ def check_install(sandbox):
     """The nodes form a cluster that requires a token, and listen on the ports of the Service."""
     sandbox.helm()
     sandbox.await_rollout(3)
+    sandbox.shell(f"kubectl wait job/{NAME}-create-1 --for=condition=Complete --timeout=2m", runs_pods=True)
+    assert "it has the recovery key" in sandbox.in_pod(1, "flotilla cluster create")
     sandbox.in_pod(1, "flotilla kv put greeting hello")
     assert "token" in sandbox.in_pod(1, "env -u FLOTILLA_TOKEN_FILE flotilla kv get greeting", succeeds=False)
     ports = {port["port"] for port in sandbox.api.call("GET", f"{CORE}/services/{NAME}")["spec"]["ports"]}
@@ -154,11 +159,12 @@ def check_notes(sandbox):
 
 def check_growth(sandbox):
     """Raising `replicas` adds members, and leaves the running pods and the secrets alone."""
-    secrets, processes = sandbox.secrets(), [process.popen for process in sandbox.pods.processes.values()]
+    secrets, processes = sandbox.secrets(), sandbox.running_processes()
     sandbox.helm("--set replicas=5")
     sandbox.await_rollout(5)
     assert [process.poll() for process in processes] == [None] * 3
     assert sandbox.secrets() == secrets
+    assert sandbox.api.call("GET", f"{CORE}/configmaps/{NAME}-create")["data"] == {"allowed": "false"}
     assert "hello" in sandbox.in_pod(5, "flotilla kv get greeting")
     sandbox.in_pod(1, "flotilla node show n4; flotilla node show n5")
     budget = f"pdb/{NAME} --timeout=2m --for=jsonpath={{.status.desiredHealthy}}=4"
@@ -186,7 +192,7 @@ def check_shrink_refusal(sandbox):
 
 def check_empty_volumes(sandbox):
     """The founders found no second cluster, even if all have empty volumes and the other nodes are silent."""
-    silent = [process.popen for process in sandbox.pods.processes.values()]
+    silent = sandbox.running_processes()
     for process in silent:
         process.send_signal(signal.SIGSTOP)
     founders = []

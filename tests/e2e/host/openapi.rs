@@ -49,7 +49,9 @@ async fn every_write_takes_an_idempotency_key() {
             let description = operation["description"].as_str().unwrap_or_default();
             let is_query = method == "post" && description.contains("needs the right read for the service");
             let takes_key = operation["parameters"].as_array().unwrap().iter().any(is_key);
-            assert!(takes_key || is_query || path.starts_with("/sign-"), "{method} {path}");
+            // Founding can be repeated as it is, and precedes the cluster that would store a receipt.
+            let is_exempt = path.starts_with("/sign-") || path == "/v1/cluster/founding";
+            assert!(takes_key || is_query || is_exempt, "{method} {path}");
         }
     }
     let twice = async |api: &Api, line: &str, body: Value| {

@@ -81,8 +81,10 @@ async fn tokens_are_created_revoked_and_audited() {
 /// If tokens are required and no admin exists, the log explains how to get the first token.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_without_admins_says_so() {
-    let mut cluster = Cluster::prepare(&one_node().with(&["access.tokens=required"]));
+    let mut cluster = Cluster::start(one_node()).await;
     let node = cluster.node(1);
+    node.kill().await;
+    node.set("access.tokens=required");
     node.start();
     until("the log says what to do", async || node.log().contains("flotilla token first --to FILE")).await;
 }

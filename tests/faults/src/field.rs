@@ -172,6 +172,7 @@ impl Field {
             self.hold(id).await.start()?;
         }
         for id in self.first() {
+            tests::found_cluster(self.admin.address(id)).await;
             self.hold(id).await.process.ready(self.admin.address(id), READY).await?;
         }
         Ok(())

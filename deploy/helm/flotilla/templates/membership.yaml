@@ -4,12 +4,7 @@ The founders are always nodes 1 to 3. Once the cluster is known to exist, they j
 */}}
 {{- $name := include "flotilla.name" . }}
 {{- $hostFormat := include "flotilla.nodeHostFormat" . }}
-{{- $mayFound := .Values.bootstrap }}
-{{- if kindIs "string" $mayFound }}
-  {{- $readyPods := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "status" "readyReplicas" 0 }}
-  {{- $previous := lookup "v1" "ConfigMap" .Release.Namespace (print $name "-membership") | dig "data" "bootstrap" "true" }}
-  {{- $mayFound = and (not $readyPods) (eq $previous "true") }}
-{{- end }}
+{{- $mayFound := eq (include "flotilla.mayFound" .) "true" }}
 {{- $nodes := untilStep 1 (add1 .Values.replicas | int) 1 }}
 {{- $founders := list }}
 {{- range slice $nodes 0 3 }}
@@ -21,6 +16,7 @@ kind: ConfigMap
 {{ include "flotilla.metadata" (list . "-membership") }}
 data:
   bootstrap: {{ quote $mayFound }}
+  revision: {{ quote .Release.Revision }}
   {{- range $nodes }}
   node-{{ . }}.toml: |
     cluster = "{{ $name }}"

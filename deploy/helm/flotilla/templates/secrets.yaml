@@ -17,6 +17,19 @@ data:
   {{ quote $key }}: {{ $token | default (randBytes 32 | sha256sum | print "fl_first_" | b64enc) }}
 {{- end }}
 
+{{- $recoveryKey := lookup "v1" "Secret" $namespace (print $name "-recovery-key") | dig "data" "recovery-key" "" }}
+{{- if and (not .Values.recoveryKeySecret) (or $recoveryKey (eq (include "flotilla.mayFound" .) "true")) }}
+---
+apiVersion: v1
+kind: Secret
+{{ include "flotilla.metadata" (list . "-recovery-key") }}
+  annotations: { helm.sh/resource-policy: keep }
+# A tool that cannot read it back fails, and does not replace the key that the backups need.
+immutable: true
+data:
+  recovery-key: {{ $recoveryKey | default (randBytes 32 | b64enc) }}
+{{- end }}
+
 {{- if not .Values.tls.existingSecret }}
 {{- $days := 3650 }}
 {{- $authority := (lookup "v1" "Secret" $namespace (print $name "-authority")).data }}

@@ -15,8 +15,8 @@ use tls::{Tls, TlsListenerAudience};
 
 const CHECK: &str = "members";
 
-const START_ALL: &str = "a new cluster forms once all its members run at the same time, each with its own node id and the same \
-                         members, and reach each other's peer_listen";
+const START_ALL: &str = "if the nodes should have data, mount their volumes. For a new cluster, start all its members, each with its \
+                         own node id and the same members, and run `flotilla cluster create`";
 
 /// The results of probing the local node's peers.
 #[derive(Default)]

@@ -10,6 +10,7 @@ const WITHOUT_VERBS: &[(&str, &str, &str)] = &[
     ("backup schedule", "list", "a cluster has one"),
     ("balancer", "delete", "a cluster has one configuration, which `set` replaces"),
     ("bench", ALL_VERBS, "its subcommands are benchmarks"),
+    ("cluster", "list show delete", "`status` shows it, and it ends with its nodes"),
     ("controller", ALL_VERBS, "it is the group g0"),
     ("damage", "show create delete", "`list` takes names, and `give-up` deletes the data, not the finding"),
     ("etcd", ALL_VERBS, "etcd clients manage its keys"),

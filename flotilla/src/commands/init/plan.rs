@@ -218,7 +218,7 @@ impl ClusterPlan {
             let others = self.nodes().filter(|(other, _)| *other != id);
             let mut seeds = Vec::from_iter(others.map(|(_, host)| self.peer_address(host)));
             if seeds.is_empty() {
-                // Without `join`, the node would found a cluster.
+                // Without `join`, the node would wait to be founded as a cluster of its own.
                 seeds.extend(self.founders.iter().map(|host| self.peer_address(host)));
             }
             settings.push(format!("join={}", seeds.join(",")));

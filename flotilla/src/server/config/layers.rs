@@ -155,6 +155,8 @@ impl<'a> ConfigLoader<'a> {
                 DeValue::Table(inner) if self.fields.iter().any(|field| field.path.starts_with(&section)) => {
                     self.apply_table(&section, inner)?;
                 }
+                // Every file that began as the sample of release 0.1.5 has it, so a refusal would stop upgraded nodes.
+                _ if path == "founding_wait_ms" => continue,
                 // Read directly, so that a mistake is reported at its own line.
                 _ if path == "members" => {
                     self.config.members =

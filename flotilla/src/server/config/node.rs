@@ -70,12 +70,8 @@ proto::settings! {
         /// Shards, fixed when the cluster is created. At least `groups`. A node does not start with another number later.
         /// More shards move in smaller pieces.
         pub(crate) shards: u32 = SHARDS_DEFAULT; range = 1..=SHARDS_MAX,
-        /// How long a founding member with an empty data directory waits for its former cluster, in ms. If that cluster calls
-        /// it as a member in this time, the node joins it instead of founding a new one. Raise it if other nodes take longer to
-        /// reach a restarted one, as with cached names. If the call comes later but within the first hour, the new cluster goes
-        /// out of service. 0 turns off both checks, and puts such a cluster back into service.
-        pub(crate) founding_wait_ms: u64 = 1_200,
-        /// Founding members, the same on every node. Empty: this node is a cluster of its own. Write one line for each:
+        /// Founding members, the same on every node. Empty: this node is the only one. On new data directories they wait for
+        /// their cluster, or for `flotilla cluster create`. Write one line for each:
         /// `1 = { peer = "10.0.0.1:7201", http = "10.0.0.1:7101" }`.
         /// In a variable or flag: `FLOTILLA_MEMBERS="1=10.0.0.1:7201/10.0.0.1:7101,2=…"`.
         pub(crate) members: FoundingMembers = FoundingMembers::default(),
@@ -254,6 +250,15 @@ impl Config {
         Ok(())
     }
 
+    /// Whether the node knows of no peer, and only this machine can reach it. Such a node founds its cluster by itself.
+    fn is_bare(&self) -> bool {
+        let is_local = |address| split_host_port(address).is_ok_and(|(host, _)| is_loopback(host));
+        self.members.0.is_empty()
+            && self.join.is_empty()
+            && self.peer_advertise.is_empty()
+            && self.listen_addresses().all(|(_, address)| is_local(address))
+    }
+
     /// The address at which others reach this node.
     pub(crate) fn own_advertised_address(&self) -> RaftMemberAddresses {
         self.members.0.get(&NodeId(self.node)).cloned().unwrap_or_else(|| self.own_address_from_settings())
@@ -289,6 +294,7 @@ impl From<&Config> for NodeConfig {
             http_listen: config.http_listen.clone(),
             members,
             join,
+            founds_without_request: config.is_bare(),
             zone: config.zone.clone(),
             weight: config.weight,
             memory_bytes_max: config.memory_bytes_max,
@@ -483,6 +489,21 @@ mod tests {
             advertise(c, "10.0.0.4:7201", "10.0.0.4:7101");
         })
         .expect("others reach it");
+    }
+
+    /// Only a node that has no peer address and listens on loopback alone founds a cluster by itself.
+    #[test]
+    fn only_a_bare_node_founds_without_a_request() {
+        let founds = |change: fn(&mut Config)| {
+            let mut config = Config::default();
+            change(&mut config);
+            NodeConfig::from(&config).founds_without_request
+        };
+        assert!(founds(|_| {}) && founds(|c| c.peer_listen = "127.0.0.1:9".into()));
+        assert!(!founds(|c| c.members = "1=127.0.0.1:1/127.0.0.1:2".parse().expect("members")));
+        assert!(!founds(|c| c.peer_advertise = "db1:7201".into()));
+        assert!(!founds(|c| c.http_listen = "10.0.0.1:7101".into()));
+        assert!(!founds(|c| c.peer_listen = "10.0.0.1:7201".into()));
     }
 
     /// Listening beyond loopback needs an explicit setting.

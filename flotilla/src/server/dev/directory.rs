@@ -13,6 +13,9 @@ const LAYOUT_BYTES_MAX: usize = 4 << 10;
 /// The file's name while it is being written.
 const LAYOUT_DRAFT: &str = "dev.draft";
 
+/// Exists from before the layout is recorded until the cluster is founded. Nodes that lose their folders later found no other.
+const UNFOUNDED_FILE: &str = "unfounded";
+
 /// An entry that every node's data directory has.
 const NODE_DATA: &str = "cells";
 
@@ -87,6 +90,20 @@ impl DevDirectory {
         }
     }
 
+    /// Whether no cluster has been founded here yet.
+    pub(super) fn is_unfounded(&self) -> bool {
+        self.temporary.is_some() || self.path.join(UNFOUNDED_FILE).exists()
+    }
+
+    /// Records that the cluster exists.
+    pub(super) fn record_founding(&self) -> Result<(), Failure> {
+        let file = self.path.join(UNFOUNDED_FILE);
+        match self.temporary {
+            Some(_) => Ok(()),
+            None => std::fs::remove_file(&file).map_err(|error| Failure::on_path("remove", &file, error)),
+        }
+    }
+
     /// The directory, for programs with another working directory.
     pub(super) fn absolute_path(&self) -> Result<PathBuf, Failure> {
         std::path::absolute(&self.path).map_err(Failure::from_error)
@@ -125,7 +142,9 @@ fn record_or_check_layout(path: &Path, birth: &DevClusterShape) -> Result<(), Fa
                 list_foreign_files(path).map_err(|error| refuse("read", error.to_string()))?,
             )?;
             let text = toml::to_string(birth).expect("the layout is plain data that TOML can hold");
-            write_atomically(&file, &text).map_err(|error| refuse("write into", error.to_string()))
+            let written =
+                std::fs::write(path.join(UNFOUNDED_FILE), "").and_then(|()| write_atomically(&file, &text));
+            written.map_err(|error| refuse("write into", error.to_string()))
         }
         Err(error) => Err(refuse("read", error.to_string())),
     }
@@ -145,7 +164,7 @@ fn reject_foreign_files(path: &Path, strangers: Vec<String>) -> Result<(), Failu
 fn list_foreign_files(path: &Path) -> std::io::Result<Vec<String>> {
     let names = std::fs::read_dir(path)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
     let mut names = names.collect::<std::io::Result<Vec<String>>>()?;
-    names.retain(|name| name != LAYOUT_DRAFT);
+    names.retain(|name| name != LAYOUT_DRAFT && name != UNFOUNDED_FILE);
     names.sort();
     Ok(names)
 }
@@ -186,6 +205,18 @@ mod tests {
         let error = DevDirectory::create_or_reuse(&args(Some(path), 5)).expect_err("another shape");
         assert!(error.to_string().contains("--nodes 3 --groups 1 --port 7100"), "{error}");
     }
+
+    /// A kept directory asks for a founding until one has succeeded, and never again.
+    #[test]
+    fn a_kept_directory_is_founded_once() {
+        let outer = tempfile::tempdir().expect("a directory");
+        let open =
+            || DevDirectory::create_or_reuse(&args(Some(outer.path().join("kept")), 3)).expect("a place");
+        assert!(open().is_unfounded() && open().is_unfounded());
+        open().record_founding().expect("recorded");
+        assert!(!open().is_unfounded());
+    }
+
     /// A directory with other contents is rejected and left unchanged; a server's is recognised, and leftovers of an
     /// interrupted first start are ignored.
     #[test]

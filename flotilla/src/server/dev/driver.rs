@@ -14,6 +14,7 @@ use crate::server::node_lifecycle::{self, RunningNode};
 use crate::server::services::ServiceStartupContext;
 use crate::server::tls_network::TlsNetwork;
 use access::Token;
+use kvserver::service::FoundingError;
 use kvserver::{NodeConfig, NodeDependencies};
 use raftstore::{DiskError, SledDisk, TcpNetwork};
 use service_cli::Failure;
@@ -87,6 +88,17 @@ impl DevNodeDriver {
         node_lifecycle::start_node(self.config.clone(), parts, self.surroundings.clone(), TAKEN_PORT_ADVICE)
             .await
             .map_err(|start| start.failure)
+    }
+
+    /// Founds the cluster of `node`, unless it belongs to one.
+    pub(super) async fn found_cluster(&self, node: &RunningNode) -> Result<(), Failure> {
+        match node.api().found_cluster(true, tokio::time::Instant::now() + READY_DEADLINE).await {
+            // It rejoins like any node that has lost its disk.
+            Ok(_) | Err(FoundingError::OtherCluster(_)) => Ok(()),
+            Err(FoundingError::Pending(why)) => {
+                Err(Failure::Failed(format!("{} cannot found the cluster: {why}", self.config.node)))
+            }
+        }
     }
 
     /// Waits until `node` serves, unless its data is outdated: then the others serve without it, and [`supervise_node`](Self::supervise_node)

@@ -72,9 +72,7 @@ fn refusal(path: &str) -> Option<&'static str> {
         "log" => Some("use --log"),
         "node" | "members" | "join" => Some("use --nodes"),
         "tls" => Some("use --secure; otherwise it needs `flotilla server`"),
-        "cluster" | "worker_threads" | "spread_groups" | "founding_wait_ms" => {
-            Some("it needs `flotilla server`")
-        }
+        "cluster" | "worker_threads" | "spread_groups" => Some("it needs `flotilla server`"),
         _ if path.ends_with("listen") || path.ends_with("advertise") => {
             Some("each node's addresses follow from --port")
         }

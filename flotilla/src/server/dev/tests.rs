@@ -56,7 +56,7 @@ impl TestDevCluster {
         let log = Arc::new(LogTail::new(1));
         let (playground, drivers) =
             create_drivers(configs, place.path(), 3 * FILES, &log).expect("a good configuration");
-        let nodes = start_cluster(drivers, |_| String::new()).await.expect("the cluster starts");
+        let nodes = start_cluster(drivers, &place, |_| String::new()).await.expect("the cluster starts");
         let (shutdown, running) = supervise_nodes(nodes);
         let http = credentials.http().pool_max_idle_per_host(0).timeout(Duration::from_secs(5));
         let http = http.build().expect("a client can be built");

@@ -158,7 +158,8 @@ pub(super) const CONTROLLER_ERRORS: &[ResponseDoc] = &[UNKNOWN_PART, TOO_MANY_RE
 pub(super) fn with_common_problems<H>(mut route: Route<H>) -> Route<H> {
     let of_tokens: &[_] = if route.permission == RoutePermission::Public { &[] } else { &[UNAUTHORIZED] };
     let is_write = route.methods.iter().any(|method| !method.is_safe());
-    let of_retries: &[_] = if is_write { &[FIRST_REPLY_LOST, KEY_REUSED] } else { &[] };
+    let keeps_receipts = !matches!(route.permission, RoutePermission::Open { .. });
+    let of_retries: &[_] = if is_write && keeps_receipts { &[FIRST_REPLY_LOST, KEY_REUSED] } else { &[] };
     route.doc = route.doc.map(|doc| {
         let of_bodies: &[_] =
             if doc.body.is_some() { &[REQUEST_TIMEOUT, TOO_LARGE, UNSUPPORTED_MEDIA_TYPE] } else { &[] };

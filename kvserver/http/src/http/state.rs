@@ -11,6 +11,7 @@ use crate::http::suspension::SuspensionDetector;
 use crate::http::target::QueryParams;
 use crate::http::traffic::HttpMetrics;
 use crate::permission::CallerScopedService;
+use crate::service::FoundingJson;
 use crate::service::NodeApi;
 use crate::stages::SlowLogRateLimiter;
 use crate::tokens::{LeaseOwnerKeyBuilder, TokenStore};
@@ -155,8 +156,27 @@ impl HttpServerState {
             Err(error) if error.code == Code::Unauthorized && !head.headers.contains_key(AUTHORIZATION) => {
                 Ok(self.authenticator.identify(None)?)
             }
+            Err(unloaded) if unloaded.code == Code::Unavailable && head.uri.path() == FoundingJson::PATH => {
+                Ok(self.identify_founder(token, unloaded)?)
+            }
             caller => Ok(caller?),
         }
+    }
+
+    /// The caller of the one route that must work before any token is stored. A revoked first token gains nothing there, since
+    /// the route changes nothing in a cluster that exists.
+    fn identify_founder(&self, token: Option<&str>, unloaded: Error) -> Result<Caller, Error> {
+        let token = token.and_then(|token| token.parse().ok());
+        if token.is_some_and(|token| self.service.is_first_token(&token)) {
+            return Ok(Caller::Anybody);
+        }
+        if self.service.cluster_identity().cluster_id.is_some() {
+            return Err(unloaded);
+        }
+        Err(Error::new(
+            Code::Unauthorized,
+            "only the token in this node's access.first_token_file may found a cluster",
+        ))
     }
 
     /// The stream `body`, which fails when the caller's token is revoked or expires.

@@ -1,10 +1,14 @@
 //! Encrypts the signing key for backups, under a secret that only the operator holds.
 //!
-//! A sealed key is the recovery key's id, a colon, and the Base64 of a 12-byte nonce, the AES-256-GCM ciphertext and its tag. That is a stored format. The recovery key
-//! is random and not a password, so it needs no key derivation.
+//! A sealed key is the recovery key's id, a colon, and the Base64 of a 12-byte nonce, the AES-256-GCM ciphertext and its tag. That is a
+//! stored format. The recovery key is random and not a password, so it needs no key derivation.
+//!
+//! A new cluster has no signing key to seal, because it must still be able to take a backup's. From level 6 on, it stores a
+//! [`RecoveryPublicKey`] and seals for that later. Such a sealed key has a one-time X25519 public key before the nonce.
 
 use access::SECRET_BYTES;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
+use aws_lc_rs::agreement::{PrivateKey, UnparsedPublicKey, X25519, agree};
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -16,6 +20,14 @@ use std::str::FromStr;
 
 /// The associated data, which names the format.
 const PURPOSE: &[u8] = b"flotilla signing key 1";
+
+/// What the X25519 private key is derived with.
+const AGREEMENT_PURPOSE: &[u8] = b"flotilla recovery key pair 1";
+
+const PUBLIC_KEY_BYTES: usize = 32;
+
+/// The nonce, the ciphertext and the tag.
+const CIPHERTEXT_BYTES: usize = NONCE_LEN + SECRET_BYTES + 16;
 
 /// The secret that opens the signing key in a backup. Its `Debug` output omits it.
 #[derive(Clone)]
@@ -43,23 +55,28 @@ impl RecoveryKey {
         sealed.split_once(':').map(|(id, _)| id)
     }
 
-    #[doc(hidden)]
+    /// Encrypts the signing key `secret`.
+    ///
+    /// # Errors
+    /// If the cryptographic library fails.
     pub fn seal(&self, secret: [u8; SECRET_BYTES]) -> Result<String, Error> {
-        let mut sealed = secret.to_vec();
-        let nonce = self.cipher().seal_in_place_append_tag(Aad::from(PURPOSE), &mut sealed);
-        let nonce = nonce.map_err(|_| Error::new(Code::Internal, "cannot encrypt the signing key"))?;
-        Ok(format!("{}:{}", self.id(), STANDARD.encode([&nonce.as_ref()[..], &sealed].concat())))
+        Ok(format!("{}:{}", self.id(), STANDARD.encode(encrypt(&self.0, secret).ok_or_else(sealing_error)?)))
+    }
+
+    /// What seals for this key, and opens nothing.
+    pub(super) fn public_key(&self) -> Result<RecoveryPublicKey, Error> {
+        let public = self.private_key().and_then(|key| key.compute_public_key().ok());
+        Ok(RecoveryPublicKey(format!("{}:{}", self.id(), STANDARD.encode(public.ok_or_else(sealing_error)?))))
     }
 
     pub(super) fn open(&self, sealed: &str) -> Result<[u8; SECRET_BYTES], Error> {
         let open = || {
             let mut bytes = STANDARD.decode(sealed.split_once(':')?.1).ok()?;
-            let (nonce, rest) = bytes.split_first_chunk_mut::<NONCE_LEN>()?;
-            let nonce = Nonce::assume_unique_for_key(*nonce);
-            <[u8; SECRET_BYTES]>::try_from(
-                &*self.cipher().open_in_place(nonce, Aad::from(PURPOSE), rest).ok()?,
-            )
-            .ok()
+            if bytes.len() == CIPHERTEXT_BYTES {
+                return decrypt(&self.0, &mut bytes);
+            }
+            let (one_time, ciphertext) = bytes.split_first_chunk_mut::<PUBLIC_KEY_BYTES>()?;
+            decrypt(&shared_key(&self.private_key()?, one_time, one_time)?, ciphertext)
         };
         let (id, needed) = (self.id(), Self::id_for(sealed).unwrap_or("unknown"));
         let why =
@@ -67,9 +84,52 @@ impl RecoveryKey {
         open().ok_or_else(|| Error::new(Code::BadRequest, why))
     }
 
-    fn cipher(&self) -> RandomizedNonceKey {
-        RandomizedNonceKey::new(&AES_256_GCM, &self.0).expect("AES-256 takes a key of 32 bytes")
+    fn private_key(&self) -> Option<PrivateKey> {
+        let seed = digest(&SHA256, &[AGREEMENT_PURPOSE, &self.0[..]].concat());
+        PrivateKey::from_private_key(&X25519, seed.as_ref()).ok()
     }
+}
+
+/// A recovery key's id, a colon, and the Base64 of its X25519 public key. That is a stored format.
+#[derive(Debug)]
+pub(super) struct RecoveryPublicKey(pub(super) String);
+
+impl RecoveryPublicKey {
+    /// Encrypts the signing key `secret` so that only the recovery key opens it.
+    pub(super) fn seal(&self, secret: [u8; SECRET_BYTES]) -> Result<String, Error> {
+        let seal = || {
+            let (id, public) = self.0.split_once(':')?;
+            let private = PrivateKey::from_private_key(&X25519, &random_secret()).ok()?;
+            let one_time = private.compute_public_key().ok()?;
+            let key = shared_key(&private, &STANDARD.decode(public).ok()?, one_time.as_ref())?;
+            Some(format!("{id}:{}", STANDARD.encode([one_time.as_ref(), &encrypt(&key, secret)?].concat())))
+        };
+        seal().ok_or_else(sealing_error)
+    }
+}
+
+/// The AES key of one sealing: the hash of the X25519 secret between `own` and `other`, and of the one-time public key.
+fn shared_key(own: &PrivateKey, other: &[u8], one_time: &[u8]) -> Option<Vec<u8>> {
+    let derive = |shared: &[u8]| Ok(digest(&SHA256, &[PURPOSE, shared, one_time].concat()).as_ref().to_vec());
+    agree(own, UnparsedPublicKey::new(&X25519, other), (), derive).ok()
+}
+
+fn encrypt(key: &[u8], secret: [u8; SECRET_BYTES]) -> Option<Vec<u8>> {
+    let mut sealed = secret.to_vec();
+    let cipher = RandomizedNonceKey::new(&AES_256_GCM, key).ok()?;
+    let nonce = cipher.seal_in_place_append_tag(Aad::from(PURPOSE), &mut sealed).ok()?;
+    Some([&nonce.as_ref()[..], &sealed].concat())
+}
+
+fn decrypt(key: &[u8], ciphertext: &mut [u8]) -> Option<[u8; SECRET_BYTES]> {
+    let (nonce, rest) = ciphertext.split_first_chunk_mut::<NONCE_LEN>()?;
+    let cipher = RandomizedNonceKey::new(&AES_256_GCM, key).ok()?;
+    let secret = cipher.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(PURPOSE), rest).ok()?;
+    <[u8; SECRET_BYTES]>::try_from(&*secret).ok()
+}
+
+fn sealing_error() -> Error {
+    Error::new(Code::Internal, "cannot encrypt the signing key")
 }
 
 pub(super) fn random_secret() -> [u8; SECRET_BYTES] {
@@ -114,5 +174,19 @@ mod tests {
             RecoveryKey([9; 32]).open(&sealed).is_err() && key.open(&sealed[..sealed.len() - 4]).is_err()
         );
         assert!(key.open("").is_err());
+    }
+
+    /// So does one that was sealed for the public key, whose stored form is stable.
+    #[test]
+    fn golden_public_key() {
+        let key = RecoveryKey([1; 32]);
+        let public = key.public_key().unwrap();
+        assert_eq!(public.0, "add2ce09:8+ENqMpn/5ejftLsXvp7LleLrMD7dHlTSYD0iIROAAo=");
+        let golden = "add2ce09:E75P6uryBMf9M1j8nAByGIHRdCeBKCJ+xnTzf3/pe20AAAAAAAAAAAAAAACtGd8429BD9YYguLwoe5kPIMPBQK5fMAauv0gbSb1I9zWcgH67Sw8Nn3Si+TstO3g=";
+        assert_eq!(key.open(golden).unwrap(), [2; 32]);
+        let sealed = public.seal([3; 32]).unwrap();
+        assert_eq!(RecoveryKey::id_for(&sealed), Some(key.id().as_str()));
+        assert_eq!(key.open(&sealed).unwrap(), [3; 32]);
+        assert!(RecoveryKey([9; 32]).open(&sealed).is_err());
     }
 }

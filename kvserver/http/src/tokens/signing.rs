@@ -4,7 +4,7 @@
 //! the permission checks close its space to all callers and services, and replicas leave it out of backups. These get a copy that
 //! is sealed under a [`RecoveryKey`].
 
-use super::recovery_key::{RecoveryKey, random_secret};
+use super::recovery_key::{RecoveryKey, RecoveryPublicKey, random_secret};
 use super::store::{TokenStore, random_request_id};
 use crate::service::{Operation, Reply};
 use access::{SECRET_BYTES, SIGNING_KEY_NAME, SIGNING_SPACE, SPACE, SigningKey};
@@ -18,10 +18,56 @@ const SIGNING_LEVEL: FormatLevel = FormatLevel::AUDIT;
 /// The key of the sealed signing key, in the space of the tokens.
 pub const SEALED_SIGNING_KEY: &str = "sealed-signing-key";
 
+/// The key of the first recovery key's public half, in the same space. It matters only until a signing key is sealed.
+pub const RECOVERY_PUBLIC_KEY: &str = "recovery-public-key";
+
 impl TokenStore {
     /// Returns the signing key, and creates it if there is none.
     pub(crate) async fn ensure_signing_key(&self, deadline: Instant) -> Result<SigningKey, Error> {
-        Ok(SigningKey::new(self.ensure_secret(random_secret, deadline).await?))
+        let secret = self.ensure_secret(random_secret, deadline).await?;
+        self.seal_if_unsealed(secret, deadline).await?;
+        Ok(SigningKey::new(secret))
+    }
+
+    /// The id of the recovery key that later backups need.
+    pub(crate) async fn recovery_key_id(&self, deadline: Instant) -> Result<Option<String>, Error> {
+        let stored = match self.read_text(SEALED_SIGNING_KEY, deadline).await? {
+            None => self.read_text(RECOVERY_PUBLIC_KEY, deadline).await?,
+            sealed => sealed,
+        };
+        Ok(stored.as_deref().and_then(RecoveryKey::id_for).map(str::to_owned))
+    }
+
+    /// Makes `recovery` the cluster's recovery key, unless it has one. The cluster can still take a backup's signing key afterwards.
+    pub(crate) async fn adopt_recovery_key(
+        &self,
+        recovery: &RecoveryKey,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        if self.service.level() < FormatLevel::RECOVERY_PUBLIC_KEYS {
+            // An earlier build would create the signing key later, and not seal it.
+            let secret = self.ensure_secret(random_secret, deadline).await?;
+            return self.put_if_absent(SEALED_SIGNING_KEY, recovery.seal(secret)?, deadline).await;
+        }
+        self.put_if_absent(RECOVERY_PUBLIC_KEY, recovery.public_key()?.0, deadline).await?;
+        // Whoever creates the signing key writes that first and reads the public key then, so one of the two seals it.
+        match self.read_secret(deadline).await? {
+            Some(secret) => self.seal_if_unsealed(secret, deadline).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Seals the cluster's signing key `secret` for its first recovery key, unless it lacks one or the key is sealed already.
+    ///
+    /// # Errors
+    /// If the space of the tokens cannot be read or written.
+    pub async fn seal_if_unsealed(&self, secret: [u8; SECRET_BYTES], deadline: Instant) -> Result<(), Error> {
+        if self.read_text(SEALED_SIGNING_KEY, deadline).await?.is_none()
+            && let Some(public) = self.read_text(RECOVERY_PUBLIC_KEY, deadline).await?
+        {
+            self.put_if_absent(SEALED_SIGNING_KEY, RecoveryPublicKey(public).seal(secret)?, deadline).await?;
+        }
+        Ok(())
     }
 
     /// Gives the signing key to this node's authenticator, without waiting for the task that loads it.
@@ -43,7 +89,7 @@ impl TokenStore {
         deadline: Instant,
     ) -> Result<(), Error> {
         let secret = self.ensure_secret(random_secret, deadline).await?;
-        self.put_sealed(recovery.seal(secret)?, deadline).await
+        self.put_text(SEALED_SIGNING_KEY, recovery.seal(secret)?, WritePrecondition::Any, deadline).await
     }
 
     /// Makes the signing key of a backup this cluster's. It can be repeated.
@@ -63,20 +109,38 @@ impl TokenStore {
                        NAME --s3`";
             return Err(Error::new(Code::BadRequest, why));
         }
-        let get = Operation::Get { key: SEALED_SIGNING_KEY.into() };
-        match self.service.execute_operation(SPACE, get, deadline, random_request_id()).await {
-            // An older backup must not bring back a recovery key that the operator has replaced.
-            Ok(_) => {}
-            Err(error) if is_absent(&error) => self.put_sealed(sealed, deadline).await?,
-            Err(error) => return Err(error),
-        }
+        // An older backup must not bring back a recovery key that the operator has replaced.
+        self.seal_if_unsealed(secret, deadline).await?;
+        self.put_if_absent(SEALED_SIGNING_KEY, sealed, deadline).await?;
         Ok(SigningKey::new(secret))
     }
 
-    async fn put_sealed(&self, sealed: String, deadline: Instant) -> Result<(), Error> {
+    async fn read_text(&self, key: &'static str, deadline: Instant) -> Result<Option<String>, Error> {
+        let get = Operation::Get { key: key.into() };
+        match self.service.execute_operation(SPACE, get, deadline, random_request_id()).await {
+            Ok(Reply::Value { value, .. }) => Ok(Some(String::from_utf8_lossy(&value).into_owned())),
+            Ok(_) => Err(Error::new(Code::Internal, format!("the read of {key} returned no value"))),
+            Err(error) if is_absent(&error) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn put_if_absent(&self, key: &'static str, text: String, deadline: Instant) -> Result<(), Error> {
+        match self.put_text(key, text, WritePrecondition::Absent, deadline).await {
+            Err(Error { code: Code::VersionMismatch { .. }, .. }) => Ok(()),
+            result => result,
+        }
+    }
+
+    async fn put_text(
+        &self,
+        key: &'static str,
+        text: String,
+        expect: WritePrecondition,
+        deadline: Instant,
+    ) -> Result<(), Error> {
         self.ensure_space(SPACE, deadline).await?;
-        let (key, expect) = (SEALED_SIGNING_KEY.into(), WritePrecondition::Any);
-        let put = Operation::Put { key, value: sealed.into(), expect };
+        let put = Operation::Put { key: key.into(), value: text.into(), expect };
         self.service.execute_operation(SPACE, put, deadline, random_request_id()).await.map(drop)
     }
 

@@ -3,6 +3,7 @@
 use crate::Stand;
 use crate::wire::{Answer, Wire};
 use kvserver_http::http::Config as HttpConfig;
+use kvserver_http::service::FoundingError;
 use proto::{Code, ControllerError, Epoch, Error, FormatLevel, GroupId};
 use serde_json::Value;
 use shardctrler::ExecuteError;
@@ -123,6 +124,7 @@ async fn every_status_of_every_route() {
     use_leases(&stand, &document, &mut served).await;
     back_up(&stand, &document, &mut served).await;
     give_up_group(&stand, &document, &mut served).await;
+    found_cluster(&stand, &document, &mut served).await;
     raise_revisions(&stand, &document, &mut served).await;
     verify_group(&stand, &document, &mut served).await;
     administer(&stand, &document, &mut served).await;
@@ -184,20 +186,39 @@ async fn keep_tokens(stand: &Stand, document: &Value, served: &mut Served) {
         ("POST /v1/tokens/t/edit", br#"{"role":"write"}"#),
         ("DELETE /v1/tokens/t", b""),
         ("GET /v1/audit", b""),
+        ("GET /v1/recovery-key", b""),
+        ("PUT /v1/recovery-key", br#"{"recovery_key":"AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA="}"#),
         ("PUT /v1/signing-key", br#"{"recovery_key":"AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA="}"#),
     ] {
         note(document, served, line, &stand.ask(line, &[json], body).await);
         refuse(stand, document, served, (line, &[json], body), [Code::NoLeader]).await;
     }
-    for line in
-        ["POST /v1/tokens", "POST /v1/tokens/t/rotate", "POST /v1/tokens/t/edit", "PUT /v1/signing-key"]
-    {
+    for line in [
+        "POST /v1/tokens",
+        "POST /v1/tokens/t/rotate",
+        "POST /v1/tokens/t/edit",
+        "PUT /v1/signing-key",
+        "PUT /v1/recovery-key",
+    ] {
         note(document, served, line, &stand.ask(line, &[GZIP], new).await);
         note(document, served, line, &stand.ask(line, &[json], &vec![b' '; 1 << 20]).await);
         let mut wire = Wire::connect(stand.address).await;
         wire.send(format!("{line} HTTP/1.1\r\nhost: test\r\ncontent-length: 9\r\n\r\n")).await;
         note(document, served, line, &wire.answer(false).await);
     }
+}
+
+/// The route of `flotilla cluster create`, with success and every error.
+async fn found_cluster(stand: &Stand, document: &Value, served: &mut Served) {
+    let line = "POST /v1/cluster/founding?confirm=true";
+    for refusal in [FoundingError::OtherCluster, FoundingError::Pending] {
+        stand.fake.state.lock().unwrap().founding_error = Some(refusal("as asked".into()));
+        note(document, served, line, &stand.ask(line, &[], b"").await);
+    }
+    stand.fake.state.lock().unwrap().founding_error = None;
+    note(document, served, line, &stand.ask(line, &[], b"").await);
+    note(document, served, line, &stand.ask(&format!("{line}&x"), &[], b"").await);
+    note(document, served, line, &stand.ask(line, &[PAGE], b"").await);
 }
 
 /// The routes of `flotilla group give-up`, as far as they differ from other changes of the map.
@@ -289,7 +310,8 @@ async fn retry_writes(stand: &Stand, document: &Value, served: &mut Served) {
     let headers = [("content-type", "application/json"), ("idempotency-key", "order-17")];
     for (line, path) in crate::access::lines(stand).await {
         let method = line.split_once(' ').unwrap().0.to_lowercase();
-        if matches!(method.as_str(), "get" | "head") {
+        // Founding can be repeated as it is, and precedes the cluster that would store a receipt.
+        if matches!(method.as_str(), "get" | "head") || path == "/v1/cluster/founding" {
             continue;
         }
         let parameters = document["paths"][&path][&method]["parameters"].as_array().unwrap();

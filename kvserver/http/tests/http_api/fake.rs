@@ -46,6 +46,7 @@ pub(crate) struct State {
     pub(crate) controller: Controller,
     /// An error that every controller request returns instead of executing.
     pub(crate) controller_failure: Option<ExecuteError>,
+    pub(crate) founding_error: Option<kvserver_http::service::FoundingError>,
     /// The cluster's, where it is not the latest.
     pub(crate) level: Option<FormatLevel>,
     /// What another writer stores right after the next call.
@@ -519,6 +520,16 @@ impl NodeApi for Fake {
     ) -> BoxFuture<'_, Result<kvserver_http::service::ShardListJson, Error>> {
         let list = self.controller(|_| Ok(Default::default()));
         list.map(|list| list.map_err(|error| Error::new(Code::Unavailable, error.to_string()))).boxed()
+    }
+
+    fn found_cluster(
+        &self,
+        _is_confirmed: bool,
+        _deadline: Instant,
+    ) -> BoxFuture<'_, Result<kvserver_http::service::FoundingJson, kvserver_http::service::FoundingError>>
+    {
+        let refusal = self.state.lock().unwrap().founding_error.clone();
+        std::future::ready(refusal.map_or_else(|| Ok(Default::default()), Err)).boxed()
     }
 
     fn rebuild_controller(

@@ -135,6 +135,9 @@ impl FormatLevel {
     /// Room for flotilla's own spaces beside the most that users may have.
     pub const OWN_SPACES: Self = Self(6);
 
+    /// The public half of a recovery key, for which a node of level 5 would not seal a new signing key.
+    pub const RECOVERY_PUBLIC_KEYS: Self = Self(6);
+
     /// The highest that this build reads.
     pub const LATEST: Self = Self::OWN_SPACES;
 }

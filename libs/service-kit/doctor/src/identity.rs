@@ -11,7 +11,7 @@ use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
 const SEEDS_ADVICE: &str = "set `join` to the peer addresses of other nodes, in place of `members`: on an empty directory, such a \
-                            node founds a second cluster unless the others reach it in time";
+                            node finds its cluster only when the others call it";
 
 /// From `/v1/cluster/identity`.
 #[derive(Default, Deserialize)]
@@ -58,8 +58,7 @@ pub(crate) fn check_directories(
         if let Some(DiskConflict { problem, advice }) = &identity.disk_conflict {
             let saw = format!("n{node}: {problem}");
             let has_other_cluster = !identity.foreign_nodes.is_empty();
-            let page =
-                if has_other_cluster { RepairPage::SECOND_CLUSTER } else { RepairPage::ROLLED_BACK_DISK };
+            let page = if has_other_cluster { RepairPage::OLD_NODE } else { RepairPage::ROLLED_BACK_DISK };
             findings.push(match all_groups_serve && !has_other_cluster {
                 true => DoctorFinding::new_warning("disks", saw, advice, page),
                 false => DoctorFinding::new_bad("disks", saw, advice, page),

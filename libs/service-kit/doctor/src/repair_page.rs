@@ -72,9 +72,6 @@ impl RepairPage {
     pub const RETENTION: Self = Self::at("docs/repair/settings.md#retention-is-longer-than-intended");
     /// A node runs with a new, older or retired data directory.
     pub const ROLLED_BACK_DISK: Self = Self::at("docs/repair/rolled-back-disk.md");
-    /// A node on an empty directory has founded a cluster of its own.
-    pub const SECOND_CLUSTER: Self =
-        Self::at("docs/repair/cluster-not-forming.md#a-second-cluster-was-founded");
     /// A restore is unfinished, or the data of a service needs attention.
     pub const SERVICE_DATA: Self = Self::at("docs/repair/service-data.md");
     /// The machine's disk would delay every write.

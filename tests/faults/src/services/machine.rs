@@ -61,6 +61,7 @@ impl Machine {
         }
         for (machine, member) in machines.iter_mut().zip(&members) {
             let [server, _] = machine.processes.get_mut().unwrap_or_else(PoisonError::into_inner);
+            tests::found_cluster(&member.http).await;
             server.ready(&member.http, READY_TIMEOUT).await?;
             // A worker that cannot start is a failure of the harness, and no violation.
             if let Some(exit) = machine.unexpected_exits()?.first() {

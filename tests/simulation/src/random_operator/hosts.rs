@@ -19,9 +19,6 @@ use tokio::time::{Instant, sleep};
 
 pub(super) const SHARDS: u32 = 6;
 
-/// The default of `flotilla server`.
-const FOUNDING_WAIT: Duration = Duration::from_millis(1_200);
-
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -159,11 +156,7 @@ impl SimulatedHosts {
         let wire = |network, detail| Arc::new(Wire::new(network, &name, &plug, &self.trace, detail));
         setup.dependencies.network = wire(setup.dependencies.network, Detail::Bytes);
         setup.dependencies.clients = wire(setup.dependencies.clients, Detail::Length);
-        setup.hooks = setup
-            .hooks
-            .with_cut_off_detection()
-            .with_founding_replicas(self.origin.replicas)
-            .with_founding_wait(FOUNDING_WAIT);
+        setup.hooks = setup.hooks.with_cut_off_detection().with_founding_replicas(self.origin.replicas);
         let task = common::task::spawn(setup.start());
         let host = self.host(id);
         (host.process, host.plug) = (Process::Starting(task), plug);
@@ -292,6 +285,7 @@ impl SimulatedHosts {
             }
         };
         config.node = NodeId(host.node);
+        config.founds_without_request = false;
         config.raft.snapshot_log_bytes_min = origin.snapshot_log_bytes;
         config.raft.log_bytes_kept = origin.snapshot_log_bytes / 4;
         config.storage.segment_bytes = 16 << 10;

@@ -66,6 +66,10 @@ impl OperatorSession {
                 let id = self.hosts.add(seeds);
                 self.hosts.start(id);
             }
+            if seeds == SeedSetting::Members {
+                self.hosts.run_for(POLL_INTERVAL).await;
+                self.command(Method::POST, "founding?confirm=true", "").await;
+            }
             self.settle().await?;
         }
         self.cluster_id = cluster_of_ready_node(&self.hosts, 1);
@@ -177,6 +181,14 @@ impl OperatorSession {
             Some(id) => {
                 Err(Violation::new(Check::Durability, format!("n{id} is ready, and serves another cluster")))
             }
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that no node is ready: after the loss of all volumes, it would lack every item.
+    pub(super) fn check_none_is_ready(&self) -> Result<(), Violation> {
+        match self.hosts.ids().into_iter().find(|id| self.hosts.ready_node(*id).is_ok()) {
+            Some(id) => Err(Violation::new(Check::Durability, format!("n{id} is ready on an empty disk"))),
             None => Ok(()),
         }
     }

@@ -25,6 +25,7 @@ enum Step {
     RemoveNode,
     ReplaceDisks,
     BootWithoutVolumes,
+    BootWithoutAnyVolume,
     RollBackDisk,
     RunClone,
     DamageTable,
@@ -41,6 +42,7 @@ pub(super) async fn take_random_step(session: &mut OperatorSession) -> Result<()
         (Step::AddNode, 2, nodes < NODES_MAX),
         (Step::RemoveNode, 2, nodes > 1),
         (Step::BootWithoutVolumes, 2, nodes > 1),
+        (Step::BootWithoutAnyVolume, 1, true),
         (Step::ReplaceDisks, 2, is_redundant),
         (Step::RollBackDisk, 1, is_redundant),
         (Step::RunClone, 1, is_redundant),
@@ -68,6 +70,7 @@ pub(super) async fn take_random_step(session: &mut OperatorSession) -> Result<()
         Step::RemoveNode => remove_node(session).await?,
         Step::ReplaceDisks => replace_disks(session).await?,
         Step::BootWithoutVolumes => boot_without_volumes(session, is_redundant).await,
+        Step::BootWithoutAnyVolume => boot_without_any_volume(session).await?,
         Step::RollBackDisk => {
             let (id, older) = choose_older_copy(session).await;
             session.swap_disk(id, older, "an older copy of its disk").await;
@@ -190,7 +193,7 @@ async fn replace_disks(session: &mut OperatorSession) -> Result<(), Violation> {
     Ok(())
 }
 
-/// One node always keeps its volume: otherwise nothing tells the empty ones from a new cluster.
+/// One or two nodes start on their empty mount points, beside the others.
 async fn boot_without_volumes(session: &mut OperatorSession, is_redundant: bool) {
     let count = if is_redundant { session.rng.random_range(1..=2) } else { 1 };
     let mut volumes = Vec::new();
@@ -205,6 +208,27 @@ async fn boot_without_volumes(session: &mut OperatorSession, is_redundant: bool)
             session.hosts.note(&unready.what);
         }
     }
+}
+
+/// All machines go down together, and come back before their volumes.
+async fn boot_without_any_volume(session: &mut OperatorSession) -> Result<(), Violation> {
+    let ids = session.hosts.ids();
+    let mut volumes = Vec::new();
+    for id in &ids {
+        session.take_down(*id).await;
+        volumes.push(session.hosts.cluster.disk(*id));
+        session.hosts.cluster.set_disk(*id, new_disk());
+    }
+    for id in &ids {
+        maybe_forget_join(session, *id);
+        session.start(*id, "its empty mount point");
+    }
+    session.pause(2_000..3 * DEAD_AFTER_MS).await;
+    session.check_none_is_ready()?;
+    for (id, volume) in ids.into_iter().zip(volumes) {
+        session.swap_disk(id, volume, "its volume").await;
+    }
+    Ok(())
 }
 
 fn maybe_forget_join(session: &mut OperatorSession, id: u64) {

@@ -36,7 +36,8 @@ fn an_operator_is_repeated_by_its_seed() {
 /// Without each safeguard, a seed fails that passes with it.
 #[test]
 fn missing_safeguards_are_found() {
-    let mut missed = vec![Mutation::IgnoreCallers, Mutation::DiscardUnverified, Mutation::RetireNeededDisk];
+    let mut missed =
+        vec![Mutation::FoundWithoutRequest, Mutation::DiscardUnverified, Mutation::RetireNeededDisk];
     missed.retain(|mutation| !sweep(1..=200, &["--mutation", mutation.name()]));
     assert!(missed.is_empty(), "no seed has found {missed:?}");
 }

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from unittest.mock import patch
 
 from . import security
-from .network import fetch, is_ok
+from .network import fetch, is_ok, request
 from .processes import Process, Sandbox
 
 
@@ -76,7 +76,16 @@ class Cluster(Sandbox):
             own = [f"{name}={value}" for name, value in self.node_settings(node).items()]
             flags = [f"--set={setting}" for setting in (*own, *settings)]
             self.nodes[node] = self.start(self.binary, "server", *flags, **options)
+        self.wait_until("the cluster is founded", self.try_founding)
         self.wait_until("the nodes are ready", self.is_ready)
+
+    def try_founding(self) -> bool:
+        """Sends the request of `flotilla cluster create`. An earlier release lacks it, and needs none."""
+        url = self.url("/v1/cluster/founding?confirm=true&timeout=900")
+        try:
+            return request("POST", url, headers=security.bearer(self.admin_token()))[0] in (200, 404)
+        except OSError:
+            return False
 
     def start_test_nodes(
         self, settings: Sequence[str] = (), tokens: str | None = None, always_secure: bool = False

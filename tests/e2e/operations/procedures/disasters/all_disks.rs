@@ -24,6 +24,11 @@ async fn a_backup_replaces_all_disks() {
         (Runbook::open("All disks are lost"), [("monday", &*backup), ("recovery-key", &*key)]);
     let mut new = Installation::prepare(Shape::default()).await;
     runbook.run(&new, "flotilla backup check monday", &paths).await;
+    for id in new.node_ids() {
+        new.cluster.node(id).set_founding(false);
+        new.cluster.node(id).start();
+    }
+    runbook.run(&new, "flotilla cluster create --recovery-key recovery-key", &paths).await;
     new.start_nodes().await;
     runbook.run(&new, "flotilla restore monday --recovery-key recovery-key", &paths).await;
     new.credentials = credentials;

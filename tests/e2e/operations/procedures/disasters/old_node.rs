@@ -75,10 +75,13 @@ async fn lose_cluster(cluster: &mut Cluster, old_data: &str) -> Node {
     cluster.wipe(1);
     cluster.wipe(2);
     cluster.change_addresses(&[3]);
+    cluster.node(1).set_founding(true);
     let Shape { groups, mut settings, .. } = Shape::default().with_few_shards();
     settings.extend([Member::list(&members), format!("groups={groups}")]);
     let flags = members[2].flags(old_data.as_ref(), settings);
-    Node::new(3, flags, members[2].http.clone(), cluster.directory().join("old.log"))
+    let mut old_node = Node::new(3, flags, members[2].http.clone(), cluster.directory().join("old.log"));
+    old_node.set_founding(false);
+    old_node
 }
 
 /// Each cluster that is restored from one backup continues above its predecessor: an old ETag fails, revisions and lease ids rise,

@@ -2,7 +2,8 @@
 
 use hyper::Method;
 use kvserver::NodeStopReason;
-use proto::{GroupId, GroupView, NodeId, Revision};
+use kvserver::service::FoundingError;
+use proto::{GroupId, GroupView, NodeId};
 use raftstore::SimulatedDisk;
 use shardctrler::ClusterChange;
 use simulated_cluster::{ClusterConfig, SimulatedCluster, http_address};
@@ -19,14 +20,9 @@ const SETTLING_TIME: Duration = Duration::from_secs(20);
 /// Long enough for both.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
-const FOUNDING_WAIT: Duration = Duration::from_millis(1_200);
-
-const CONTESTED: &str = "has called its founder as a member of another";
-
 /// A cluster with as many groups as founders, whose nodes keep their settings when they get other disks.
 struct SimulatedHosts {
     cluster: SimulatedCluster,
-    replicas: u32,
 }
 
 impl Deref for SimulatedHosts {
@@ -38,12 +34,24 @@ impl Deref for SimulatedHosts {
 }
 
 impl SimulatedHosts {
-    async fn settled(founders: u64, nodes: u64, replicas: u32) -> Self {
+    /// No node runs yet, and none founds a cluster unless it is asked to.
+    fn new(founders: u64, replicas: u32) -> Self {
         raftstore::seed(7);
         let config = ClusterConfig { founders, groups: founders as u32, ..ClusterConfig::default() };
-        let mut hosts = Self { cluster: SimulatedCluster::new(config), replicas };
-        hosts.set_founding_wait(FOUNDING_WAIT);
-        for id in 1..=nodes {
+        let mut cluster = SimulatedCluster::new(config);
+        cluster.customize(move |mut setup| {
+            setup.config.founds_without_request = false;
+            setup.hooks = setup.hooks.with_founding_replicas(replicas);
+            setup
+        });
+        Self { cluster }
+    }
+
+    async fn settled(founders: u64, nodes: u64, replicas: u32) -> Self {
+        let hosts = Self::new(founders, replicas);
+        hosts.boot_all().await;
+        hosts.found(1).await.unwrap();
+        for id in founders + 1..=nodes {
             hosts.start(id, SimulatedDisk::new()).await;
         }
         for id in 1..=nodes {
@@ -53,12 +61,10 @@ impl SimulatedHosts {
         hosts
     }
 
-    fn set_founding_wait(&mut self, wait: Duration) {
-        let replicas = self.replicas;
-        self.cluster.customize(move |mut setup| {
-            setup.hooks = setup.hooks.with_founding_replicas(replicas).with_founding_wait(wait);
-            setup
-        });
+    /// Asks node `id` to found a cluster, and returns the id of the one that it then belongs to.
+    async fn found(&self, id: u64) -> Result<String, FoundingError> {
+        let founding = self.node(id).api().found_cluster(true, Instant::now() + SETTLING_TIME).await?;
+        Ok(founding.cluster_id.unwrap())
     }
 
     async fn start(&self, id: u64, disk: SimulatedDisk) {
@@ -71,8 +77,8 @@ impl SimulatedHosts {
         self.disk(id)
     }
 
-    /// Stops all nodes, and lets the founders found another cluster on empty disks. Returns the disks of the first.
-    async fn found_again(&self) -> BTreeMap<u64, SimulatedDisk> {
+    /// Stops all nodes, and starts the founders on empty disks. Returns the disks that the nodes had.
+    async fn boot_without_volumes(&self) -> BTreeMap<u64, SimulatedDisk> {
         let mut disks = BTreeMap::new();
         for id in self.up() {
             disks.insert(id, self.stop(id).await);
@@ -80,7 +86,6 @@ impl SimulatedHosts {
         for id in self.founders() {
             self.start(id, SimulatedDisk::new()).await;
         }
-        self.node(1).ready(TIMEOUT).await.unwrap();
         disks
     }
 
@@ -145,67 +150,89 @@ async fn empty_founders_do_not_outvote_a_later_node() {
     let [one, two, three] = [1, 2, 3].map(|id| hosts.node(id).api().cluster_identity().cluster_id);
     assert_eq!((&one, &two), (&three, &three));
     assert!(hosts.node(1).replica_readiness().is_err());
+    assert!(matches!(hosts.found(1).await, Err(FoundingError::OtherCluster(_))));
 }
 
-/// A founder that its cluster reaches too late takes no writes, admits no node, and stops none whose seed it is. That outlasts
-/// the calls and a restart, until the operator confirms the new cluster.
+/// Nodes that all start without their volumes serve nothing, however long they run, and their cluster returns with the volumes.
 #[tokio::test(start_paused = true)]
-async fn a_second_cluster_takes_no_writes() {
-    let mut hosts = SimulatedHosts::settled(1, 3, 3).await;
-    let disks = hosts.found_again().await;
-    for id in [2, 3] {
-        hosts.start(id, disks[&id].clone()).await;
-    }
-    hosts.wait_until_unready(1, CONTESTED).await;
-    assert!(!hosts.takes_writes(1).await);
-    assert!(timeout(SETTLING_TIME, hosts.node(2).failure()).await.is_err());
-    hosts.swap_disk(2, SimulatedDisk::new()).await;
-    hosts.wait_until_unready(2, "n1 admits no node").await;
-    for id in [2, 3] {
-        hosts.stop(id).await;
-    }
-    for founding_wait in [FOUNDING_WAIT, Duration::ZERO] {
-        hosts.set_founding_wait(founding_wait);
-        let disk = hosts.stop(1).await;
-        hosts.start(1, disk).await;
-        sleep(SETTLING_TIME).await;
-        assert_eq!(hosts.takes_writes(1).await, founding_wait.is_zero());
+async fn empty_disks_found_nothing() {
+    for founders in [1, 3] {
+        let hosts = SimulatedHosts::settled(founders, founders, 3).await;
+        let cluster_id = hosts.found(1).await.unwrap();
+        let volumes = hosts.boot_without_volumes().await;
+        sleep(TIMEOUT).await;
+        for id in hosts.founders() {
+            assert!(hosts.node(id).replica_readiness().is_err() && !hosts.takes_writes(id).await);
+        }
+        for (id, volume) in volumes {
+            hosts.swap_disk(id, volume).await;
+        }
+        hosts.wait_until_all_ready().await;
+        assert_eq!(hosts.found(1).await.unwrap(), cluster_id);
     }
 }
 
-/// A call to one founder stops them all. The second cluster's calls do not stop the first, although that is new too.
+/// Requests to all members at once found one cluster, and a later one finds it.
 #[tokio::test(start_paused = true)]
-async fn only_the_second_cluster_is_contested() {
-    let hosts = SimulatedHosts::settled(2, 3, 3).await;
-    let disks = hosts.found_again().await;
-    hosts.separate(&[2], &[3]);
-    hosts.start(3, disks[&3].clone()).await;
-    hosts.wait_until_unready(2, CONTESTED).await;
-    assert!(!hosts.takes_writes(2).await);
-    hosts.swap_disk(1, disks[&1].clone()).await;
+async fn concurrent_requests_found_one_cluster() {
+    let hosts = SimulatedHosts::new(3, 3);
+    hosts.boot_all().await;
+    let (three, two, one) = tokio::join!(hosts.found(3), hosts.found(2), hosts.found(1));
+    let cluster_id = hosts.found(3).await.unwrap();
+    assert_eq!([one.unwrap(), two.unwrap(), three.unwrap()], [(); 3].map(|()| cluster_id.clone()));
+}
+
+/// A request that has failed names the missing member, and founds nothing when that starts later.
+#[tokio::test(start_paused = true)]
+async fn a_failed_request_has_no_later_effect() {
+    let hosts = SimulatedHosts::new(3, 3);
+    for id in [1, 2] {
+        hosts.start_node(id).await;
+    }
+    let refusal = hosts.found(2).await;
+    assert!(matches!(&refusal, Err(FoundingError::Pending(why)) if why.contains("n3 at")), "{refusal:?}");
+    hosts.start_node(3).await;
     sleep(SETTLING_TIME).await;
-    assert!(hosts.takes_writes(1).await);
+    assert_eq!(hosts.node(1).api().cluster_identity().cluster_id, None);
+    hosts.found(2).await.unwrap();
 }
 
-/// An old node stops neither a cluster that was restored nor one that has run for an hour.
+/// A node that joins waits for a seed whose cluster is founded long afterwards.
+#[tokio::test(start_paused = true)]
+async fn a_joining_node_waits_for_the_founding() {
+    let hosts = SimulatedHosts::new(1, 3);
+    hosts.boot_all().await;
+    let founding = async {
+        sleep(TIMEOUT).await;
+        hosts.found(1).await.unwrap();
+    };
+    tokio::join!(hosts.start_node(2), founding);
+    hosts.wait_until_all_ready().await;
+}
+
+/// A request founds nothing while a node of an earlier cluster calls, even if that cluster has no quorum.
+#[tokio::test(start_paused = true)]
+async fn no_cluster_is_founded_beside_an_old_node() {
+    let hosts = SimulatedHosts::settled(2, 3, 3).await;
+    let disks = hosts.boot_without_volumes().await;
+    hosts.start(3, disks[&3].clone()).await;
+    sleep(SETTLING_TIME).await;
+    for id in [1, 2] {
+        assert!(hosts.found(id).await.is_err());
+        assert!(!hosts.takes_writes(id).await);
+    }
+}
+
+/// An old node that returns later does not stop a cluster that was founded in the place of its own.
 #[tokio::test(start_paused = true)]
 async fn an_old_node_stops_no_successor() {
-    for is_restored in [true, false] {
-        let hosts = SimulatedHosts::settled(1, 2, 3).await;
-        let disks = hosts.found_again().await;
-        if is_restored {
-            let deadline = Instant::now() + SETTLING_TIME;
-            hosts.node(1).api().raise_revisions(Revision(1 << 46), deadline).await.unwrap();
-        } else {
-            sleep(Duration::from_secs(3_601)).await;
-        }
-        let disk = hosts.stop(1).await;
-        hosts.start(1, disk).await;
-        hosts.start(2, disks[&2].clone()).await;
-        sleep(SETTLING_TIME).await;
-        assert!(!hosts.node(1).api().cluster_identity().foreign_nodes.is_empty());
-        assert!(hosts.node(1).replica_readiness().is_ok() && hosts.takes_writes(1).await);
-    }
+    let hosts = SimulatedHosts::settled(1, 2, 3).await;
+    let disks = hosts.boot_without_volumes().await;
+    hosts.found(1).await.unwrap();
+    hosts.start(2, disks[&2].clone()).await;
+    sleep(SETTLING_TIME).await;
+    assert!(!hosts.node(1).api().cluster_identity().foreign_nodes.is_empty());
+    assert!(hosts.node(1).replica_readiness().is_ok() && hosts.takes_writes(1).await);
 }
 
 /// A start without the volume retires no disk that a group needs, so the node serves again once that is mounted.
