@@ -90,14 +90,31 @@ nothing_lost() {
     ok "of 200000 keys written meanwhile none is missing, after down and up, too"
 }
 
+# The nodes' volumes are replaced by empty ones.
+lost_volumes() {
+    local why
+    compose down && docker volume rm "$name"_n{1,2,3} >/dev/null
+    compose up --detach
+    expect 0 "$(docker wait "$name-create-1")" "the exit code of the service create"
+    why=$(flotilla "$name-n1-1" ready --timeout 10s 2>&1) && fail "nodes on empty volumes have founded a cluster"
+    grep -q "flotilla cluster create" <<<"$why" || fail "a node does not say what it waits for: $why"
+    ok "nodes that have lost their volumes found no empty cluster"
+}
+
 # A separate node, limited to 256 MiB, that receives more keys than fit: each line is a key.
 little_memory() {
-    local why
+    local why round
     docker run --detach --name "$name" --memory 256m "$FLOTILLA_IMAGE" >/dev/null
     flotilla "$name" ready --timeout 30s >/dev/null
     seq --format "%.0f$(printf 'x%.0s' {1..3000})" 100001 300000 >"$scratch/lines"
     ! flotilla "$name" kv import - --format lines <"$scratch/lines" >"$scratch/import" 2>&1 || fail "600 MB of keys fit into 256 MiB"
-    why=$(flotilla "$name" kv put more data 2>&1) && fail "new data is taken"
+    # The import's own requests took memory too, so the node has some room again once it has ended. Smaller imports fill that.
+    for round in $(seq 20); do
+        why=$(flotilla "$name" kv put "more$round" data 2>&1) || break
+        [ "$round" -lt 20 ] || fail "new data is taken"
+        seq --format "1-$round-%.0f$(printf 'x%.0s' {1..3000})" 2000 |
+            flotilla "$name" kv import - --format lines >"$scratch/import" 2>&1 || true
+    done
     grep -q "memory" <<<"$why" || fail "a refusal does not say why: $why"
     [ -n "$(flotilla "$name" kv scan --limit 1)" ] || fail "reads do not go on"
     ok "near its memory's limit a node refuses new data and serves reads"
@@ -119,6 +136,7 @@ foreign_directory() {
 
 cluster
 nothing_lost
+lost_volumes
 little_memory
 foreign_directory
 echo "$checks checks passed"

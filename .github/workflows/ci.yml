@@ -49,9 +49,20 @@ jobs:
           restore-keys: build-${{ hashFiles('rust-toolchain.toml', '.cargo/*') }}-
       - run: .ci/run ${{ (github.event_name == 'schedule' || github.ref_type == 'tag') && '--cold --thorough' || '' }}
 
+  # The image and the documented Compose command, on a real engine.
+  compose:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: docker build --file deploy/Dockerfile --build-arg PROFILE=quick --tag flotilla .
+      - run: deploy/check.sh flotilla
+
   release:
     if: github.ref_type == 'tag'
-    needs: check
+    needs: [check, compose]
     # The binary runs on this system's glibc and later ones.
     runs-on: ubuntu-22.04
     permissions:
