@@ -22,7 +22,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # A release's client tests come from the history.
+          # The last release's Rust programs come from the history.
           fetch-depth: 0
           persist-credentials: false
       - uses: actions/setup-node@v4

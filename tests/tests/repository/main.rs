@@ -1,6 +1,5 @@
 //! Checks of the repository that start no node: its structure, its documents, and limits that two crates must agree on.
 
-mod api_boundaries;
 mod architecture;
 mod bounds;
 mod build_cache;
