@@ -19,7 +19,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The level at which this build founds a cluster.
-const LATEST_FORMAT_LEVEL: u64 = 5;
+const LATEST_FORMAT_LEVEL: u64 = 6;
 
 /// Not for a build of level 3. With them nearly every value is read from a file, and many are in snapshots.
 pub const LEVEL_4_SETTINGS: [&str; 3] =
