@@ -156,6 +156,15 @@ mod tests {
         }
     }
 
+    /// No space of a service counts towards the users' limit, so a full cluster can still start each of them.
+    #[test]
+    fn the_controller_knows_every_space() {
+        let listed = FAMILIES.iter().flat_map(Family::spaces).map(|space| space.name);
+        for name in listed.chain(["redis.1", "redis.settings", "redis.1.settings"]) {
+            assert!(proto::is_own_space(name), "{name} needs the prefix flotilla-");
+        }
+    }
+
     /// A stand-in covers the same numbered spaces as the real plans, and attaches the same spaces.
     #[test]
     fn stand_ins_agree_with_the_real_plans() {

@@ -19,15 +19,19 @@ pub const SPACES_MAX: usize = USER_SPACES_MAX + 128;
 
 /// The spaces of services whose names lack the prefix `flotilla-`. The controller's commands depend on this list, so it is part
 /// of the format: a further space takes the prefix.
-const UNPREFIXED_OWN_SPACES: [&str; 12] = [
+const UNPREFIXED_OWN_SPACES: [&str; 16] = [
     "access",
     "balancer",
+    "bus",
     "chat",
     "consul",
+    "dns",
+    "etcd",
     "mapreduce",
     "members",
     "pubsub",
     "registry",
+    "sample",
     "schedule",
     "stream",
     "web",
