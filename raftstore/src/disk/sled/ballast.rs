@@ -4,7 +4,7 @@ use super::files::{io_error_for, open_file};
 use crate::disk::DiskError;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
-use std::fs;
+use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -43,6 +43,14 @@ impl BallastFile {
     /// Resizes the ballast to `bytes`, or as many as are free. Returns its new size: 0 on a file system that cannot
     /// preallocate.
     pub(super) fn resize(&self, bytes: u64) -> Result<u64, DiskError> {
+        self.resize_with(bytes, |file, length| fallocate(file, FallocateFlags::empty(), 0, length))
+    }
+
+    fn resize_with(
+        &self,
+        bytes: u64,
+        allocate: fn(&File, u64) -> Result<(), Errno>,
+    ) -> Result<u64, DiskError> {
         if bytes == 0 {
             return match fs::remove_file(&self.path) {
                 Err(error) if error.kind() != ErrorKind::NotFound => {
@@ -62,7 +70,9 @@ impl BallastFile {
         }
         let mut step = bytes - taken;
         while taken < bytes && step >= STEP_BYTES_MIN.min(bytes - taken) {
-            match fallocate(&file, FallocateFlags::empty(), 0, taken + step) {
+            match allocate(&file, taken + step) {
+                // ZFS only checks the free space, and leaves the file sparse.
+                Ok(()) if self.allocated_bytes()? < taken + step / 2 => return self.mark_unsupported(),
                 Ok(()) => {
                     taken += step;
                     step = step.min(bytes - taken);
@@ -73,18 +83,21 @@ impl BallastFile {
                     file.set_len(taken).map_err(io_error_for("shorten", &self.path))?;
                     step /= 2;
                 }
-                Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
-                    tracing::warn!(
-                        path = %self.path.display(),
-                        "file system does not reserve disk space: other programs may use it up"
-                    );
-                    self.is_unsupported.store(true, Ordering::Relaxed);
-                    return self.resize(0);
-                }
+                Err(Errno::OPNOTSUPP | Errno::NOSYS) => return self.mark_unsupported(),
                 Err(error) => return Err(io_error_for("allocate", &self.path)(error.into())),
             }
         }
         Ok(taken)
+    }
+
+    /// Warns once and removes the file. Returns its size, 0.
+    fn mark_unsupported(&self) -> Result<u64, DiskError> {
+        tracing::warn!(
+            path = %self.path.display(),
+            "file system does not reserve disk space: other programs may use it up"
+        );
+        self.is_unsupported.store(true, Ordering::Relaxed);
+        self.resize(0)
     }
 }
 
@@ -103,6 +116,17 @@ mod tests {
             assert_eq!(ballast.allocated_bytes().unwrap(), bytes);
         }
         assert_eq!(ballast.resize(0).unwrap(), 0);
+        assert!(!ballast.path.exists());
+    }
+
+    /// A file system that reports success and allocates nothing, as ZFS does, holds no reserve.
+    #[test]
+    fn a_sparse_file_is_no_ballast() {
+        let folder = tempfile::tempdir().unwrap();
+        let ballast = BallastFile::new(folder.path());
+        let extend = |file: &File, length| rustix::fs::ftruncate(file, length);
+        assert_eq!(ballast.resize_with(5 << 20, extend).unwrap(), 0);
+        assert!(ballast.is_unsupported.load(Ordering::Relaxed));
         assert!(!ballast.path.exists());
     }
 }
