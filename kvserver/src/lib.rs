@@ -55,7 +55,7 @@ pub use kvserver_http::TokenStore;
 pub use kvserver_http::stages::traced;
 pub use kvserver_http::{
     IMPORTED_SECRET_PREFIX, INACTIVE_TOKEN_PREFIX, RECOVERY_PUBLIC_KEY, RecoveryKey, SEALED_SIGNING_KEY,
-    TOKEN_KEY_PREFIX, fresh_token, is_node_token, send_from_service,
+    TOKEN_KEY_PREFIX, create_own_space, fresh_token, is_node_token, send_from_service,
 };
 #[doc(inline)]
 pub use kvserver_http::{http, service};

@@ -8,9 +8,9 @@ use client::{
 };
 use common::refusals::{Refusal, RefusalKind};
 use futures_util::future::BoxFuture;
-use kvserver::{NodeApi, send_from_service};
+use kvserver::{NodeApi, create_own_space, send_from_service};
 use proto::request::{Operation, Reply, Request};
-use proto::{Code, ControllerChange, DEFAULT_SPACE, Error, GroupId, NodeId, Space};
+use proto::{Code, DEFAULT_SPACE, Error, GroupId, NodeId};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,19 +94,14 @@ impl InProcessTransport {
         };
         if self.creates_spaces {
             match send(request.clone()).await {
-                Err(error) if error.code == Code::UnknownSpace => self.create_space(request.space).await,
+                Err(error) if error.code == Code::UnknownSpace => {
+                    create_own_space(&*self.node, request.space, Instant::now() + CREATE_SPACE_TIMEOUT)
+                        .await?;
+                }
                 reply => return reply,
             }
         }
         send(request).await
-    }
-
-    async fn create_space(&self, space: &str) {
-        let change = ControllerChange::SpaceAdd(Space { name: space.to_owned(), ..Space::default() });
-        if let Err(error) = self.node.change(None, change, Instant::now() + CREATE_SPACE_TIMEOUT).await {
-            // Another node may have created it first; the retried request shows that.
-            tracing::debug!(space, %error, "the service's space was not created here");
-        }
     }
 
     /// Sends a request that has no space, on a blocking thread: the cluster view needs locks that may be held for long.

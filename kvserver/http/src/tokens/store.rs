@@ -1,5 +1,6 @@
 //! Stores token records and the audit log in the cluster.
 
+use crate::own_space::create_own_space;
 use crate::service::{NodeApi, Operation, Reply, SequencedKey, WriteLeaseOptions};
 use access::{
     AdminAuditEvent, Authenticator, Digest, Grant, NODE_PREFIX, Role, SECRET_BYTES, SPACE, SealedLogin,
@@ -7,7 +8,7 @@ use access::{
 };
 use bytes::Bytes;
 use proto::request::{self, KeyAction, KeyCondition, QualifiedKey, Request, Transaction, TransactionResult};
-use proto::{Code, ControllerChange, Error, FormatLevel, KeyExpiry, Space, WritePrecondition};
+use proto::{Code, Error, FormatLevel, KeyExpiry, WritePrecondition};
 use raftstore::WallClockSource;
 use rand::Rng;
 use serde::{Deserialize, Serialize};
@@ -86,15 +87,8 @@ impl TokenStore {
             Err(error) if error.code == Code::UnknownSpace => {}
             found => return found.map(drop),
         }
-        let space = Space { name: name.to_owned(), ..Space::default() };
-        match self.service.change(None, ControllerChange::SpaceAdd(space), deadline).await {
-            Ok(_) => Ok(()),
-            // Another node created it first, or a later attempt will.
-            Err(error) => {
-                tracing::debug!(space = name, %error, "the space was not created here");
-                resolve().await.map(drop)
-            }
-        }
+        create_own_space(&*self.service, name, deadline).await?;
+        resolve().await.map(drop)
     }
 
     /// All records, by token name. A malformed record is skipped, so its token is unknown.

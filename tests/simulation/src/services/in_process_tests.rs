@@ -209,3 +209,19 @@ async fn additions_count_once_under_partitions() {
     let absent = client.increment_if("n", 1, WritePrecondition::Absent).await;
     assert!(matches!(absent, Err(Error::VersionMismatch { .. })), "{absent:?}");
 }
+
+/// A service whose space the controller refuses gets that reason at once, and not "there is no space".
+#[tokio::test(start_paused = true)]
+async fn a_refused_space_names_its_cause() {
+    let (nodes, _cluster) = start_cluster().await;
+    let founder = &nodes[0].founder;
+    for number in 0..proto::USER_SPACES_MAX {
+        founder.space(format!("customer{number}")).get("k").await.unwrap();
+    }
+    let refusal = founder.space("one-more").put("k", "v").await.unwrap_err();
+    assert!(
+        !refusal.retryable() && refusal.to_string().contains("as many spaces as there can be"),
+        "{refusal}"
+    );
+    founder.space("registry").put("k", "v").await.unwrap();
+}
