@@ -57,8 +57,8 @@ enum InspectBackupCommand {
         #[arg(required_unless_present = "at")]
         other: Option<PathBuf>,
         /// Compare with the last point at or before this time [default without OTHER: the latest]
-        #[arg(long, value_name = "TIME", value_parser = parse_time)]
-        to: Option<PointTime>,
+        #[arg(long, value_name = "TIME")]
+        to: Option<String>,
     },
 }
 
@@ -68,8 +68,8 @@ struct BackupSourceArgs {
     /// The backup's folder, or s3://BUCKET/PATH; with --at, a folder of restore points or dated backups
     folder: PathBuf,
     /// Take the last point at or before this time: a timestamp, "10 minutes ago" or latest
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    at: Option<PointTime>,
+    #[arg(long, value_name = "TIME")]
+    at: Option<String>,
     #[command(flatten)]
     selection: SelectionArgs,
     #[command(flatten)]
@@ -88,18 +88,21 @@ pub(crate) async fn run(InspectBackupArgs { command }: InspectBackupArgs) -> Res
         selectors.selectors[..],
         [Selector::Dataset { selection: Selection { items: ItemFilter::Exact(_), .. }, .. }]
     );
+    let at = parse_time(source.at.as_deref())?;
     let folder = source.storage.resolve(&source.folder)?;
     let (other, to) = match &command {
         Get(_) if !names_item => {
             return Err(Failure::Usage("name one key with --key, or one file with --file".to_owned()));
         }
-        Diff { other: Some(other), to, .. } => (resolve_address(other)?.with_passphrase_of(&folder), *to),
-        Diff { to: Some(to), .. } => (folder.clone(), Some(*to)),
+        Diff { other: Some(other), to, .. } => {
+            (resolve_address(other)?.with_passphrase_of(&folder), parse_time(to.as_deref())?)
+        }
+        Diff { to: Some(to), .. } => (folder.clone(), parse_time(Some(to))?),
         _ => (folder.clone(), Some(PointTime::Latest)),
     };
     let is_remote = folder.is_remote() || other.is_remote();
     let work = async {
-        let view = open_view(folder, source.at, &selectors).await?;
+        let view = open_view(folder, at, &selectors).await?;
         match &command {
             List(_) if source.selection.is_empty() => print_datasets(&view, output).await,
             List(_) => print_items(&view, &selectors, output).await,
@@ -137,8 +140,9 @@ fn reword_restore_flag(flag: clap::Arg) -> clap::Arg {
 }
 
 /// Without a cluster, a relative time counts from this machine's clock.
-fn parse_time(text: &str) -> Result<PointTime, String> {
-    parse_point_time(text, SystemClock.now_ms()).map_err(|error| error.to_string())
+fn parse_time(text: Option<&str>) -> Result<Option<PointTime>, Failure> {
+    let parse = |text| parse_point_time(text, SystemClock.now_ms(), &TerminalObserver::default());
+    text.map(parse).transpose().map_err(into_failure)
 }
 
 async fn open_view(

@@ -3,7 +3,7 @@
 
 mod reader;
 
-use crate::filter::{BY_ARRIVAL, LineFilter, parse_severity, parse_time};
+use crate::filter::{BY_ARRIVAL, LineFilter, parse_severity};
 use clap::Args;
 use client::Client;
 use reader::LogReader;
@@ -11,6 +11,7 @@ use service_cli::arguments::{parent_folder, parse_timeout};
 use service_cli::output::{OutputFormat, write_bytes};
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_note;
+use service_cli::time::{parse_age_ms, read_time_argument};
 use service_cli::{CliCommand, CommandHelpGroup, Failure, NodesFlag, RouteCall};
 use service_lines::{Severity, search_for_argument};
 use service_segments::ClusterSenders;
@@ -46,11 +47,11 @@ struct LogsArgs {
     /// Wait for new lines; begins with the last 10, unless --since or --lines says otherwise
     #[arg(long, short, conflicts_with = "until")]
     follow: bool,
-    /// Only lines since an age such as 90m or 2d, or a time such as '2026-12-26 19:00' (UTC)
-    #[arg(long, value_name = "TIME", value_parser = check_time)]
+    /// Only lines since an age such as 90m or 2d, or a time such as '2026-12-26 19:00', which is local unless it names a zone
+    #[arg(long, value_name = "TIME")]
     since: Option<String>,
     /// Only lines before this age or time
-    #[arg(long, value_name = "TIME", value_parser = check_time)]
+    #[arg(long, value_name = "TIME")]
     until: Option<String>,
     /// Select, sort and show lines by their arrival, not by the sender's time
     #[arg(long)]
@@ -90,6 +91,7 @@ struct LogsArgs {
 }
 
 async fn run(args: LogsArgs) -> Result<(), Failure> {
+    let filter = args.filter()?;
     let client = args.nodes.connect_with_timeout(args.timeout.unwrap_or(REQUEST_TIMEOUT)).await?;
     let is_json = args.json || args.output == OutputFormat::Json;
     if args.senders {
@@ -101,7 +103,7 @@ async fn run(args: LogsArgs) -> Result<(), Failure> {
         _ => "plain",
     };
     let last = args.lines.or((args.follow && args.since.is_none()).then_some(FOLLOW_LINES_DEFAULT));
-    let mut reader = LogReader::open(client, args.filter(), format, args.follow).await?;
+    let mut reader = LogReader::open(client, filter, format, args.follow).await?;
     reader.retries = args.timeout.is_none();
     if let Some(last) = last {
         reader.skip_to_last(last).await?;
@@ -116,19 +118,24 @@ async fn run(args: LogsArgs) -> Result<(), Failure> {
 }
 
 impl LogsArgs {
-    fn filter(&self) -> LineFilter {
-        let [since, until, host, program] = [&self.since, &self.until, &self.from, &self.program]
-            .map(|flag| flag.clone().unwrap_or_default());
+    fn filter(&self) -> Result<LineFilter, Failure> {
+        let since = time_parameter(self.since.as_deref())?;
+        let until = time_parameter(self.until.as_deref())?;
+        let [host, program] = [&self.from, &self.program].map(|flag| flag.clone().unwrap_or_default());
         let severity = self.severity.map(|severity| severity.to_string()).unwrap_or_default();
         let terms: Vec<_> = self.words.iter().map(|word| search_for_argument(word)).collect();
         let time = if self.by_arrival { BY_ARRIVAL.to_owned() } else { String::new() };
-        LineFilter { q: terms.join(" "), since, until, host, program, severity, time }
+        Ok(LineFilter { q: terms.join(" "), since, until, host, program, severity, time })
     }
 }
 
-/// The node resolves an age, because this machine's clock may be wrong.
-fn check_time(text: &str) -> Result<String, String> {
-    parse_time(text, 0).map(|_| text.to_owned())
+/// The node resolves an age, because this machine's clock may be wrong. Only this machine knows the zone of a local time.
+fn time_parameter(text: Option<&str>) -> Result<String, Failure> {
+    let Some(text) = text else { return Ok(String::new()) };
+    match parse_age_ms(text) {
+        Some(age_ms) => Ok(format!("{age_ms}ms")),
+        None => Ok(read_time_argument(text)?.rfc3339),
+    }
 }
 
 async fn export(mut reader: LogReader, path: &Path) -> Result<(), Failure> {
@@ -191,16 +198,25 @@ mod tests {
     #[test]
     fn arguments_become_terms() {
         let args = parse(&["a b", "c*", "--host", "web", "--", "-d e", "-f"]).unwrap();
-        assert_eq!(args.filter().to_url_query(&[]), "q=%22a+b%22+c*+-%22d+e%22+-f&host=web");
+        assert_eq!(args.filter().unwrap().to_url_query(&[]), "q=%22a+b%22+c*+-%22d+e%22+-f&host=web");
+    }
+
+    /// The node gets an age as an age, and a time with its offset.
+    #[test]
+    fn times_reach_the_node_whole() {
+        let filter = parse(&["--since", "2 hours ago", "--until", "2026-12-26 20:00 +0100"])
+            .unwrap()
+            .filter()
+            .unwrap();
+        assert_eq!([filter.since, filter.until], ["7200000ms", "2026-12-26T20:00:00+01:00"]);
+        parse(&["--since", "5"]).unwrap().filter().unwrap_err();
     }
 
     /// No flag is ignored because of another one.
     #[test]
     fn conflicting_flags_are_refused() {
         parse(&["--raw"]).unwrap();
-        for line in
-            ["--senders word", "-f --until 1h", "-f --export a", "--raw --json", "--since 5", "--severity x"]
-        {
+        for line in ["--senders word", "-f --until 1h", "-f --export a", "--raw --json", "--severity x"] {
             parse(&line.split(' ').collect::<Vec<_>>()).expect_err(line);
         }
     }

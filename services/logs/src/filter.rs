@@ -1,10 +1,8 @@
 //! The conditions of a search as they appear in URLs, which the routes, the page and the command share.
 
 use jiff::Timestamp;
-use jiff::civil::DateTime;
-use jiff::tz::Offset;
 use proto::FormatLevel;
-use service_cli::arguments::{parse_duration, to_millis};
+use service_cli::time::{parse_age_ms, parse_utc_time};
 use service_host::{Host, Problem};
 use service_lines::{Line, LineQuery, LineStore, Severity};
 
@@ -129,17 +127,12 @@ pub(crate) fn choose_times(lines: &mut [Line], is_sorted_by_time: bool) {
     }
 }
 
-/// Parses an age with a unit, or a date with an optional time and offset.
-pub(crate) fn parse_time(text: &str, now_ms: u64) -> Result<u64, String> {
-    let text = text.trim();
-    if let (true, Ok(age)) = (text.ends_with(char::is_alphabetic), parse_duration(text)) {
-        return Ok(now_ms.saturating_sub(to_millis(age)));
+/// Parses an age, or a time that is in UTC unless it names a zone.
+fn parse_time(text: &str, now_ms: u64) -> Result<u64, String> {
+    match parse_age_ms(text) {
+        Some(age_ms) => Ok(now_ms.saturating_sub(age_ms)),
+        None => Ok(parse_utc_time(text, now_ms)?.unix_ms),
     }
-    let in_utc = || Offset::UTC.to_timestamp(text.parse::<DateTime>().ok()?).ok();
-    let time = text.parse::<Timestamp>().ok().or_else(in_utc).ok_or_else(|| {
-        format!("expected an age such as 90m or 2d, or a time in UTC such as 2026-12-26 19:00: {text:.50}")
-    })?;
-    Ok(time.as_millisecond().try_into().unwrap_or(0))
 }
 
 pub(crate) fn parse_severity(text: &str) -> Result<Severity, String> {
@@ -172,12 +165,13 @@ mod tests {
             ("2026-12-26T19:00:00Z", 0),
             ("2026-12-26T20:00:00+01:00", 0),
             ("2026-12-26 18:59", 60_000),
+            ("Sat Dec 26 19:59:00 2026 +0100", 60_000),
             ("2026-12-26", 19 * 3_600_000),
             (&format_timestamp(NOW_MS - 7), 7),
         ] {
             assert_eq!(parse_time(text, NOW_MS), Ok(NOW_MS - age_ms), "{text}");
         }
-        for bad in ["3600", "yesterday", "1w", "2026-13-01", "19:00"] {
+        for bad in ["3600", "2026-13-01", "19:00 Nowhere"] {
             parse_time(bad, NOW_MS).expect_err(bad);
         }
     }

@@ -10,6 +10,7 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use service_cli::time::parse_absolute_time;
 
 /// The upper bound of searches, in ms since 1970: the year 9000, within the calendar's range.
 const END_MS: u64 = 221_845_392_000_000;
@@ -66,9 +67,14 @@ impl ScheduleTrigger {
     ///
     /// In cron a day must match both day fields if one starts with `*`. The parser does not apply that to `*/2`, but requires
     /// both where a `+` precedes the day of the week. The stored form spells the rule out, so nodes of every release agree on the
-    /// days, and a schedule that an older release stored keeps its own.
+    /// days, and a schedule that an older release stored keeps its own. For the same reason, a single time is stored in RFC 3339.
     #[must_use]
     pub fn normalized(&self) -> Self {
+        if let Self::At { at } = self
+            && let Ok(time) = parse_absolute_time(at)
+        {
+            return Self::At { at: time.rfc3339 };
+        }
         let Self::Cron { cron, zone } = self else { return self.clone() };
         let fields: Vec<&str> = cron.split_whitespace().collect();
         let [before @ .., day, month, weekday] = &fields[..] else { return self.clone() };
@@ -115,7 +121,7 @@ impl ParsedTrigger {
                 Self::Cron(Box::new(parsed), parse_zone(zone)?)
             }
             ScheduleTrigger::Every { every_ms } => Self::Every { since_ms, every_ms: *every_ms },
-            ScheduleTrigger::At { at } => Self::Once(parse_timestamp(at)?),
+            ScheduleTrigger::At { at } => Self::Once(parse_absolute_time(at)?.unix_ms),
             ScheduleTrigger::After { .. } => Self::Never,
         })
     }
@@ -172,14 +178,6 @@ pub(crate) fn to_zoned(ms: u64, zone: &TimeZone) -> ZonedDateTime {
     moment.unwrap_or(Timestamp::MAX).to_zoned_datetime(zone.clone())
 }
 
-/// Parses `2026-12-24T18:00:00+01:00` or `2026-12-24T18:00[Europe/Oslo]`.
-pub(crate) fn parse_timestamp(text: &str) -> Result<u64, String> {
-    let zoned = text.parse::<ZonedDateTime>().map(|zoned| zoned.timestamp());
-    let moment = zoned.or_else(|_| text.parse::<Timestamp>());
-    let ms = moment.ok().and_then(|moment| u64::try_from(moment.as_millisecond()).ok());
-    ms.ok_or_else(|| format!("expected a time like 2026-12-24T18:00:00+01:00: {text:?}"))
-}
-
 /// Formats a time as a run id; ids sort chronologically.
 pub(crate) fn format_run_id(ms: u64) -> String {
     to_zoned(ms, &TimeZone::UTC).strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
@@ -192,9 +190,10 @@ mod tests {
     fn shown(cron: &str, zone: &str, after: &str, count: usize) -> String {
         let when = ScheduleTrigger::Cron { cron: cron.to_owned(), zone: zone.to_owned() };
         let times = ParsedTrigger::new(&when, 0).unwrap();
-        let next = std::iter::successors(times.next_due_ms(parse_timestamp(after).unwrap()), |last| {
-            times.next_due_ms(*last)
-        });
+        let next =
+            std::iter::successors(times.next_due_ms(parse_absolute_time(after).unwrap().unix_ms), |last| {
+                times.next_due_ms(*last)
+            });
         let next = next
             .take(count)
             .map(|ms| to_zoned(ms, &times.display_time_zone()).strftime("%m-%d %H:%M %:z").to_string());
@@ -289,10 +288,13 @@ mod tests {
         );
         let once = ParsedTrigger::new(&ScheduleTrigger::At { at: "2026-12-24T18:00[Europe/Oslo]".into() }, 0)
             .unwrap();
-        let at_ms = parse_timestamp("2026-12-24T17:00:00Z").unwrap();
+        let at_ms = parse_absolute_time("2026-12-24T17:00:00Z").unwrap().unix_ms;
         assert_eq!((once.next_due_ms(0), once.next_due_ms(at_ms)), (Some(at_ms), None));
         assert_eq!(format_run_id(at_ms), "2026-12-24T17:00:00Z");
-        assert!(parse_timestamp("tomorrow").is_err() && parse_zone("Nowhere").is_err());
+        assert!(parse_zone("Nowhere").is_err());
+        let at = |text: &str| ScheduleTrigger::At { at: text.into() };
+        assert!(ParsedTrigger::new(&at("tomorrow"), 0).is_err());
+        assert_eq!(at("Thu Dec 24 18:00:00 2026 +0100").normalized(), at("2026-12-24T18:00:00+01:00"));
     }
 
     /// The next clock change is reported.
@@ -302,8 +304,9 @@ mod tests {
             let when = ScheduleTrigger::Cron { cron: "@daily".into(), zone: zone.into() };
             ParsedTrigger::new(&when, 0).unwrap()
         };
-        let change =
-            times("Europe/Oslo").next_clock_change(parse_timestamp("2026-12-24T17:00:00Z").unwrap()).unwrap();
+        let change = times("Europe/Oslo")
+            .next_clock_change(parse_absolute_time("2026-12-24T17:00:00Z").unwrap().unix_ms)
+            .unwrap();
         assert_eq!(
             (change.before.as_str(), change.at.strftime("%F %H:%M").to_string().as_str()),
             ("02:00", "2027-03-28 03:00")

@@ -4,6 +4,7 @@
 use crate::cursor::{DamagedOffsets, TopicCursor, TopicRecordPage};
 use crate::lines::into_line_frames;
 use crate::lookup::{check_topic_id, open_topic};
+use crate::position::parse_position;
 use crate::record::StoredRecord;
 use axum::Extension;
 use axum::body::Body;
@@ -114,7 +115,7 @@ impl FollowQuery {
         holder: &BudgetHolder,
         name: &str,
     ) -> Result<TopicCursor, Problem> {
-        let from = self.from.map_or(Ok(ReadStart::Start), |from| from.parse());
+        let from = self.from.map_or(Ok(ReadStart::Start), |from| parse_position(&from));
         let from = from.map_err(|why| Problem::bad_request(format!("from is wrong: {why}")))?;
         let log = Log::of(host);
         let topic = open_topic(&log, caller, Right::Read, name).await?;

@@ -26,6 +26,7 @@ mod lag_metrics;
 mod lines;
 mod lookup;
 mod page;
+mod position;
 mod produce;
 mod rate;
 mod record;

@@ -3,6 +3,7 @@
 use crate::cursor::TopicCursor;
 use crate::groups::{GroupOffsets, check_group_name, unknown_group};
 use crate::lookup::{check_topic_id, open_topic, read_topic_bounds, to_problem};
+use crate::position::parse_position;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::{Extension, Json};
@@ -50,7 +51,7 @@ pub(crate) async fn plan_reset(
     to: &str,
 ) -> Result<GroupOffsets, Problem> {
     check_group_name(group)?;
-    let (log, to) = (Log::of(host), to.parse::<ReadStart>().map_err(Problem::bad_request)?);
+    let (log, to) = (Log::of(host), parse_position(to).map_err(Problem::bad_request)?);
     if log.groups().offsets(topic, group).await.map_err(to_problem)?.is_empty() {
         return Err(unknown_group(group));
     }

@@ -38,7 +38,7 @@ pub(super) async fn find_source(context: &Context, options: &RestoreOptions) -> 
             ("Resuming with", find_backup_by_id(&options.folder, note.backup_id(), observer)?)
         }
         None => {
-            let time = parse_point_time(at, peek_time(&client).await?.unix_ms)?;
+            let time = parse_point_time(at, peek_time(&client).await?.unix_ms, observer)?;
             (
                 "Using",
                 find_backup_at(&options.folder, time, fetch_cluster_id(context).await?.as_deref(), observer)?,

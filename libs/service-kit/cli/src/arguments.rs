@@ -1,4 +1,4 @@
-//! Parsers for ids, times, sizes and paths on the command line. They accept every form that a command prints.
+//! Parsers for ids, durations, sizes and paths on the command line. They accept every form that a command prints.
 
 use std::time::Duration;
 

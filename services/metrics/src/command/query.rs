@@ -11,6 +11,7 @@ use serde_json::Value;
 use service_cli::arguments::{parse_duration, to_millis};
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::terminal::{format_columns_within, print_note, print_text};
+use service_cli::time::{parse_age_ms, read_time_argument};
 use service_cli::{Failure, NodesFlag, RouteCall, RouteSender, unreadable_answer};
 use service_host::html::format_time;
 use service_host::root_cause;
@@ -32,9 +33,9 @@ pub(super) struct QueryArgs {
     /// A PromQL expression, such as 'sum(rate(flotilla_http_requests_total[5m]))'; the console's Graphs page finds names
     #[arg(value_name = "EXPR")]
     expression: String,
-    /// Print the values from this long ago until now, instead of the current ones
-    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
-    since: Option<Duration>,
+    /// Print the values since an age such as 1h, or a time, instead of the current ones
+    #[arg(long, value_name = "TIME")]
+    since: Option<String>,
     /// The time between values [default: a sixtieth of --since]
     #[arg(long, value_name = "TIME", value_parser = parse_duration, requires = "since")]
     step: Option<Duration>,
@@ -68,8 +69,9 @@ pub(super) async fn run(
     output: OutputFormat,
 ) -> Result<(), Failure> {
     let mut fields = vec![("query", args.expression)];
-    if let Some(since_ms) = args.since.map(to_millis) {
+    if let Some(since) = &args.since {
         let end_ms = client.time().await?.agreed_unix_ms();
+        let since_ms = range_length_ms(since, end_ms)?;
         fields.extend(range_fields(end_ms, since_ms, args.step.map(to_millis)));
     }
     let path =
@@ -87,6 +89,15 @@ pub(super) async fn run(
         print_note("no series matches");
     }
     print_text(&format_columns_within(&rows, COLUMN_CHARS_MAX))
+}
+
+/// How long before `end_ms` the value of `--since` is. A bare number is seconds.
+fn range_length_ms(since: &str, end_ms: u64) -> Result<u64, Failure> {
+    if let Some(age_ms) = parse_duration(since).ok().map(to_millis).or_else(|| parse_age_ms(since)) {
+        return Ok(age_ms);
+    }
+    let start_ms = read_time_argument(since)?.unix_ms;
+    end_ms.checked_sub(start_ms).ok_or_else(|| Failure::Usage(format!("--since is in the future: {since}")))
 }
 
 /// The last step is at `end_ms`, so that the newest sample is shown.

@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use client::Client;
 use serde_json::json;
 use service_cli::output::OutputFormat;
+use service_cli::time::read_time_argument;
 use service_cli::{Failure, RouteCall, unreadable_answer};
 use service_host::html::{format_time, url_encode};
 use service_metrics_alerts::{NamedSilence, RuleDuration, SilencePhase, SilenceRequest, format_matcher};
@@ -55,10 +56,10 @@ pub(super) struct SilenceArgs {
     /// How long it lasts, from its start
     #[arg(long, value_name = "TIME", required_unless_present = "end", conflicts_with = "end")]
     duration: Option<RuleDuration>,
-    /// When it begins, in RFC 3339 [default: now]
+    /// When it begins, such as 22:00 or 2030-01-31T22:00:00Z; local time unless it names a zone [default: now]
     #[arg(long, value_name = "DATE")]
     start: Option<String>,
-    /// When it ends, in RFC 3339
+    /// When it ends
     #[arg(long, value_name = "DATE")]
     end: Option<String>,
     /// Who wants it [default: the token's name]
@@ -90,6 +91,8 @@ pub(super) async fn run(
 async fn create(client: &Client, args: SilenceArgs, output: OutputFormat) -> Result<(), Failure> {
     let SilenceArgs { matchers, duration, start, end, author, comment, id } = args;
     let (matchers, comment) = (format!("{{{}}}", matchers.join(", ")), comment.unwrap_or_default());
+    let start = start.as_deref().map(read_time_argument).transpose()?.map(|time| time.rfc3339);
+    let end = end.as_deref().map(read_time_argument).transpose()?.map(|time| time.rfc3339);
     let request = to_json(&SilenceRequest { matchers, start, end, duration, author, comment });
     let (method, path) =
         id.map_or((Method::POST, "/v1/metrics/silences".to_owned()), |id| (Method::PUT, silence_path(&id)));

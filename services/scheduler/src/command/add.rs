@@ -14,6 +14,7 @@ use service_cli::Failure;
 use service_cli::arguments::{parse_duration, to_millis};
 use service_cli::output::OutputFormat;
 use service_cli::terminal::print_note;
+use service_cli::time::read_time_argument;
 use service_work_engine::WorkClient;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -46,7 +47,7 @@ pub(super) struct ScheduleAddArgs {
     /// Run at this interval: 30s, 5m
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     every: Option<Duration>,
-    /// Run once, at a time like 2026-12-24T18:00:00+01:00
+    /// Run once, at a time such as '2026-12-24 18:00' or +2h; local time unless it names a zone
     #[arg(long, value_name = "MOMENT")]
     at: Option<String>,
     /// Run after each successful run of the named schedule
@@ -95,7 +96,7 @@ impl ScheduleAddArgs {
         let schedule = self.options.apply_to(Schedule {
             overlap: self.overlap,
             missed: self.missed,
-            ..Schedule::new(self.build_trigger(), self.build_target(&WorkClient::new(client)).await?)
+            ..Schedule::new(self.build_trigger()?, self.build_target(&WorkClient::new(client)).await?)
         });
         let outcome = match schedules.store_schedule(name, &schedule, self.if_absent).await {
             Err(Error::Rejected { code: Code::VersionMismatch { .. }, message }) => {
@@ -112,13 +113,13 @@ impl ScheduleAddArgs {
         report::warn_if_no_worker(client, &schedule.target).await
     }
 
-    fn build_trigger(&self) -> ScheduleTrigger {
-        match (&self.cron, self.every, &self.at, &self.after) {
+    fn build_trigger(&self) -> Result<ScheduleTrigger, Failure> {
+        Ok(match (&self.cron, self.every, &self.at, &self.after) {
             (Some(cron), ..) => ScheduleTrigger::Cron { cron: cron.clone(), zone: self.zone.clone() },
             (_, Some(every), ..) => ScheduleTrigger::Every { every_ms: to_millis(every) },
-            (_, _, Some(at), _) => ScheduleTrigger::At { at: at.clone() },
+            (_, _, Some(at), _) => ScheduleTrigger::At { at: read_time_argument(at)?.rfc3339 },
             (_, _, _, after) => ScheduleTrigger::After { after: after.clone().unwrap_or_default() },
-        }
+        })
     }
 
     async fn build_target(&self, orders: &WorkClient) -> Result<RunTarget, Failure> {

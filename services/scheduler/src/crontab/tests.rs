@@ -1,6 +1,7 @@
 use super::*;
-use crate::times::{parse_timestamp, to_zoned};
+use crate::times::to_zoned;
 use proptest::prelude::*;
+use service_cli::time::parse_absolute_time;
 
 fn user_crontab(text: &str) -> Crontab {
     Crontab::parse(text, CrontabFormat::User, "Europe/Oslo")
@@ -29,7 +30,7 @@ fn times_are_crons() {
     ] {
         let crontab = user_crontab(&format!("{fields} true"));
         assert_eq!(crontab.rejected, [], "{fields}");
-        let after_ms = parse_timestamp(&format!("{after}T12:00:00Z")).unwrap();
+        let after_ms = parse_absolute_time(&format!("{after}T12:00:00Z")).unwrap().unix_ms;
         let times = crontab.jobs[0].schedule.when.times(after_ms, expected.split(',').count()).unwrap();
         let zone = parse_zone("Europe/Oslo").unwrap();
         let shown: Vec<_> =

@@ -2,6 +2,7 @@
 
 use super::call::topics_call;
 use crate::groups::{GroupOffsets, OffsetCommit};
+use crate::position::read_position_argument;
 use crate::record::{StoredRecord, to_log_record};
 use crate::routes::group_path;
 use axum::http::Method;
@@ -31,9 +32,9 @@ pub(super) struct ConsumeArgs {
     /// Read only this partition
     #[arg(long, value_name = "N")]
     partition: Option<u32>,
-    /// Where to start: start, end, an offset, time:UNIX_MS, or offsets by partition as in 0:42,1:7
-    #[arg(long, value_name = "POSITION", default_value_t)]
-    from: ReadStart,
+    /// Where to start: start, end, an offset, time:UNIX_MS, time:TIME as in 'time:1h ago', or offsets by partition as in 0:42,1:7
+    #[arg(long, value_name = "POSITION", default_value = "start")]
+    from: String,
     /// Continue at this group's offsets, and commit what was printed. Two commands with one group do not share the work
     #[arg(long, value_name = "NAME", conflicts_with = "from")]
     group: Option<String>,
@@ -55,6 +56,7 @@ pub(super) async fn consume(client: &Client, args: ConsumeArgs, output: OutputFo
     if output == OutputFormat::Json && args.key_separator.is_some() {
         return Err(Failure::Usage("--key-separator is for text; JSON always has the key".to_owned()));
     }
+    let from = read_position_argument(&args.from)?;
     let topic = client.describe_topic(&args.topic).await?;
     let group_path = args.group.map(|group| group_path(&topic.name, &group));
     let mut reader = client.read_topic(&topic).from(match &group_path {
@@ -65,7 +67,7 @@ pub(super) async fn consume(client: &Client, args: ConsumeArgs, output: OutputFo
                 offsets.iter().map(|committed| (committed.partition, committed.offset)).collect_map(),
             )
         }
-        None => args.from,
+        None => from,
     });
     if let Some(partition) = args.partition {
         reader = reader.partition(partition);

@@ -3,12 +3,12 @@
 use super::call::topics_call;
 use crate::admin::TopicDescription;
 use crate::groups::{GroupOffsets, unknown_group};
+use crate::position::read_position_argument;
 use crate::reset::OffsetReset;
 use crate::routes::{group_path, topic_path};
 use axum::http::Method;
 use clap::{Args, Subcommand};
 use client::Client;
-use client::log::ReadStart;
 use service_cli::Failure;
 use service_cli::output::OutputFormat;
 use service_cli::terminal::{format_table, print_note};
@@ -38,9 +38,9 @@ pub(super) enum GroupCommand {
         topic: String,
         /// The group's name
         group: String,
-        /// start, end, an offset or time:UNIX_MS for all partitions, or offsets for some, as in 0:42,1:7
+        /// start, end, an offset, time:UNIX_MS or time:TIME for all partitions, or offsets for some, as in 0:42,1:7
         #[arg(long, value_name = "POSITION")]
-        to: ReadStart,
+        to: String,
         /// Only print the new offsets
         #[arg(long)]
         dry_run: bool,
@@ -71,7 +71,8 @@ pub(super) async fn run(client: &Client, command: GroupCommand, output: OutputFo
             print_offsets(offsets, output)
         }
         GroupCommand::Reset { topic, group, to, dry_run } => {
-            let reset = to_json(&OffsetReset { to: to.to_string(), dry_run, topic_id: None });
+            let to = read_position_argument(&to)?.to_string();
+            let reset = to_json(&OffsetReset { to, dry_run, topic_id: None });
             let path = format!("{}/reset", group_path(&topic, &group));
             let answer = topics_call(Method::POST, &path).with_body(reset).send(client).await?;
             print_offsets(serde_json::from_value(answer).map_err(Failure::from_error)?, output)

@@ -5,7 +5,7 @@ use super::newest::read_newest;
 use super::preview::{COLUMNS, RecordPreview};
 use super::summary::TopicStatus;
 use crate::cursor::TopicCursor;
-use client::log::ReadStart;
+use crate::position::parse_position;
 use maud::{Markup, html};
 use service_cli::escape::shell_quote;
 use service_host::html::{ROWS_PER_PAGE, copyable, empty_state, live_region, render_table};
@@ -74,7 +74,7 @@ async fn render_from(
     partition: Option<u32>,
     from: &str,
 ) -> Result<Markup, Problem> {
-    let from: ReadStart = from.parse().map_err(Problem::bad_request)?;
+    let from = parse_position(from).map_err(Problem::bad_request)?;
     let mut cursor =
         TopicCursor::open(host, &BudgetHolder::default(), topic.clone(), partition, &from).await?;
     let page = cursor.next_page(ROWS_PER_PAGE, Some(Instant::now())).await?;

@@ -6,6 +6,7 @@
 use crate::rule::{RuleDuration, check_length};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use service_cli::time::parse_absolute_time;
 use service_metrics_definitions::DefinitionError;
 use service_promql::Query;
 use service_series::Matcher;
@@ -40,10 +41,10 @@ pub struct Silence {
 pub struct SilenceRequest {
     /// A selector that an alert's labels must match, such as `{alertname="HostDown", instance=~"db-.*"}`.
     pub matchers: String,
-    /// In RFC 3339; by default now.
+    /// A time with its zone, such as `2030-01-31T22:00:00Z`; by default now.
     #[serde(default)]
     pub start: Option<String>,
-    /// In RFC 3339.
+    /// A time with its zone.
     #[serde(default)]
     pub end: Option<String>,
     /// Counted from the start.
@@ -167,8 +168,7 @@ pub fn format_matcher(name: &str, operator: &str, value: &str) -> String {
 }
 
 fn parse_time(field: &str, text: &str) -> Result<u64, String> {
-    let unix_ms = text.parse::<jiff::Timestamp>().ok().and_then(|time| time.as_millisecond().try_into().ok());
-    unix_ms.ok_or_else(|| format!("{field}: expected a time such as 2030-01-31T22:00:00Z: {text:.60}"))
+    parse_absolute_time(text).map(|time| time.unix_ms).map_err(|why| format!("{field}: {why}"))
 }
 
 #[cfg(test)]
