@@ -15,6 +15,7 @@ use client::tree::{HistoryPosition, KeyRange, Tree, TreeError, TreeRefusal, Tree
 use client::{Client, Code, Consistency, Error};
 use common::text::read_text_file;
 use serde_json::json;
+use service_cli::arguments::local_path_parser;
 use service_cli::terminal::print_note;
 use service_cli::{Failure, ResourceFlags};
 use snapshot::{EtcdSnapshotWriter, ExportedUsers};
@@ -28,6 +29,7 @@ const PASSWORD_FILE_BYTES_MAX: usize = 64 << 10;
 #[derive(Debug, clap::Args)]
 pub(crate) struct EtcdExportArgs {
     /// The snapshot to create or replace
+    #[arg(value_parser = local_path_parser())]
     file: PathBuf,
     /// The tree to export
     #[arg(long, value_name = "NAME", default_value = MAIN_PORT.tree, value_parser = parse_tree_name)]

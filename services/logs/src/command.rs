@@ -7,7 +7,7 @@ use crate::filter::{BY_ARRIVAL, LineFilter, parse_severity};
 use clap::Args;
 use client::Client;
 use reader::LogReader;
-use service_cli::arguments::{parent_folder, parse_timeout};
+use service_cli::arguments::{local_path_parser, parent_folder, parse_timeout};
 use service_cli::output::{OutputFormat, write_bytes};
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_note;
@@ -78,7 +78,7 @@ struct LogsArgs {
     #[arg(long, value_enum, default_value_t)]
     output: OutputFormat,
     /// Write the lines to this file, which appears or is replaced only when it is complete; - for standard output
-    #[arg(long, value_name = "FILE", conflicts_with = "follow")]
+    #[arg(long, value_name = "FILE", value_parser = local_path_parser(), conflicts_with = "follow")]
     export: Option<PathBuf>,
     /// Show how many lines of each sender the nodes have accepted and dropped since they started
     #[arg(long, conflicts_with_all = ["words", "follow", "since", "until", "by_arrival", "from", "program", "severity", "lines", "raw", "export"])]

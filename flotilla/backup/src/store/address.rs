@@ -4,6 +4,7 @@ use super::path::BackupPath;
 use super::s3::{S3Bucket, S3Endpoint};
 use crate::error::Error;
 use crate::observer::Observer;
+use service_cli::arguments::check_local_path;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -31,9 +32,11 @@ pub fn bucket_name(address: &Path) -> Result<Option<&str>, Error> {
             "a backup is a folder or an s3:// address, and cannot be piped; `flotilla kv export` writes to stdout",
         );
     }
-    let has_scheme = text.split_once("://").is_some_and(|(scheme, _)| !scheme.contains('/'));
-    if !has_scheme && !text.starts_with("s3:") {
-        return Ok(None);
+    if !text.starts_with("s3:") {
+        return match check_local_path(address) {
+            Ok(()) => Ok(None),
+            Err(why) => refuse(&format!("expected a folder or s3://BUCKET/PATH, but {why}")),
+        };
     }
     let rest = address
         .to_str()
@@ -70,6 +73,8 @@ mod tests {
             "s3:/b",
             "S3://b",
             "gs://b",
+            "root@nas:backups",
+            "b2:bucket:path",
             "s3://",
             "s3:///x",
             "s3://b//x",

@@ -9,6 +9,7 @@ use client::{Client, Range, Record, Scan};
 use key_files::{ExportFormatter, KvFileFormat};
 use serde_json::json;
 use service_cli::Failure;
+use service_cli::arguments::local_path_parser;
 use service_cli::output::OutputFormat;
 use service_cli::signals::ShutdownSignalReceiver;
 use std::ffi::OsString;
@@ -31,6 +32,7 @@ writes may or may not be included.";
 #[derive(Debug, Args)]
 pub(crate) struct ExportArgs {
     /// The file, replaced only when the export is complete; - for standard output
+    #[arg(value_parser = local_path_parser())]
     file: PathBuf,
     /// Only keys with this prefix
     #[arg(long, default_value = "")]

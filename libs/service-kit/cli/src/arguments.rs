@@ -1,5 +1,7 @@
 //! Parsers for ids, durations, sizes and paths on the command line. They accept every form that a command prints.
 
+use clap::builder::{PathBufValueParser, TypedValueParser};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 #[doc(inline)]
@@ -16,6 +18,28 @@ pub const SLOW_RESPONSE_NOTICE: Duration = Duration::from_secs(1);
 
 /// The maximum wait time.
 const WAIT_MAX: Duration = Duration::from_secs(24 * 3_600);
+
+/// For a destination that must be on this machine: see [`check_local_path`].
+pub fn local_path_parser() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(|path| check_local_path(&path).map(|()| path))
+}
+
+/// Refuses what scp, rsync, restic and rclone take for another machine: a colon before the first slash, unless it is part of a
+/// time of day. The error omits what follows the machine's name, which may be a password.
+pub fn check_local_path(path: &Path) -> Result<(), String> {
+    let text = path.to_string_lossy();
+    let first = text.split('/').next().unwrap_or_default();
+    let is_clock = |(colon, _): (usize, &str)| {
+        let digits_before = first[..colon].bytes().rev().take_while(u8::is_ascii_digit).count();
+        let digits_after = first[colon + 1..].bytes().take_while(u8::is_ascii_digit).count();
+        digits_before > 0 && digits_after == 2 && !first.contains('@')
+    };
+    if first.match_indices(':').all(is_clock) {
+        return Ok(());
+    }
+    let remote = first.split([':', ',']).find(|part| !part.is_empty()).unwrap_or_default();
+    Err(format!("{remote}: names another machine or store; for a path on this machine, begin with ./"))
+}
 
 /// A node's id, as `n1` or `1`.
 pub fn parse_node(text: &str) -> Result<u64, String> {
@@ -62,6 +86,28 @@ fn parse_bounded_duration(text: &str, max: Duration, written: &str) -> Result<Du
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Another program's name for a remote folder is refused by name, and a name with a time of day is local.
+    #[test]
+    fn remote_names_are_not_paths() {
+        for (text, remote) in [
+            ("root@nas:backups", "root@nas"),
+            ("root@10.0.0.5:22/backups", "root@10.0.0.5"),
+            ("nas1:2027", "nas1"),
+            ("nas:/srv/backups", "nas"),
+            ("b2:bucket:path", "b2"),
+            (":s3,secret_access_key=hidden:bucket", "s3"),
+            ("gs://bucket", "gs"),
+        ] {
+            let error = check_local_path(Path::new(text)).expect_err(text);
+            assert!(error.starts_with(&format!("{remote}: names another")), "{error}");
+        }
+        for text in
+            ["-", "backups", "./nas:backups", "/srv/a:b", "a/b:c", "3:00", "db-2027-01-04T03:00:00+01:00"]
+        {
+            assert_eq!(check_local_path(Path::new(text)), Ok(()), "{text}");
+        }
+    }
 
     /// A bare number means seconds, so an old millisecond value is rejected rather than awaited; no time overflows the
     /// clock.
