@@ -97,8 +97,13 @@ pub(crate) fn check_destination_address(destination: &str) -> Result<(), Failure
     Ok(())
 }
 
-/// Sends this process SIGTERM once the node that started it closes its standard input, or dies.
+/// Makes this process yield to the node that started it. The kernel kills it first when memory runs out, and it gets SIGTERM once
+/// the node closes its standard input, or dies.
 pub(crate) fn terminate_with_parent() -> Result<(), Failure> {
+    // It has inherited the node's protection. Any process may raise its own score.
+    if let Err(error) = std::fs::write("/proc/self/oom_score_adj", "1000") {
+        tracing::warn!(%error, "if memory runs out, the kernel may kill the node instead of its backup");
+    }
     let watch = || {
         let closed = io::copy(&mut io::stdin(), &mut io::sink());
         let signalled = kill_process(getpid(), Signal::TERM);
