@@ -25,6 +25,7 @@ use crate::error::Error;
 use attempt::PointRecorder;
 use futures_util::future::LocalBoxFuture;
 use options::{RecordedPoint, RecorderEvent, RecorderOptions};
+use proto::ErrorClass;
 use std::time::Duration;
 use throttle::FailedCopyThrottle;
 use tokio::time::{Instant, sleep, timeout};
@@ -38,10 +39,17 @@ const OUTAGE_MAX: Duration = Duration::from_secs(600);
 /// How long to wait for the controller to say whether pruning is paused.
 const PRUNING_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// After this many attempts in a row with refused credentials, the recorder ends. It reads them only at its start, so its
+/// supervisor must start it again.
+const REFUSALS_MAX: u32 = 3;
+
+/// How long to wait for a node to say whether it accepts the token. A refusal is quick, and an outage is none.
+const TOKEN_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Records points until their count is reached, or the future is dropped.
 ///
 /// # Errors
-/// If the first point fails, which usually needs an operator. Later failures are events.
+/// If the first point fails, or the store or the cluster keeps refusing the credentials. Other failures are events.
 pub fn record_points<'a>(
     context: &'a Context,
     options: &'a RecorderOptions,
@@ -66,6 +74,7 @@ async fn record_at_intervals(
     let (mut compactor, mut count, mut delay) = (None::<BackgroundCompactor>, 0_u64, Duration::ZERO);
     let (mut retry_delay, mut failing_since) = (FIRST_RETRY_DELAY, None::<Instant>);
     let (mut throttle, mut has_warned_of_key) = (FailedCopyThrottle::default(), false);
+    let mut refusals = 0;
     while options.count.is_none_or(|wanted| count < wanted) {
         sleep(delay).await;
         let attempt = attempt_point(recorder, &mut throttle).await;
@@ -73,6 +82,8 @@ async fn record_at_intervals(
         if let Some(compactor) = compactor.as_ref().filter(|_| !matches!(attempt, Ok(Ok(_)))) {
             compactor.wake(may_prune(context).await, recorder.client.clone());
         }
+        let is_refused = matches!(attempt, Ok(Err(_))) && are_credentials_refused(recorder).await;
+        refusals = if is_refused { refusals + 1 } else { 0 };
         match attempt {
             Ok(Ok(point)) => {
                 let (duration, ended_at) = (point.duration, Instant::now());
@@ -91,6 +102,12 @@ async fn record_at_intervals(
                 (count, retry_delay, failing_since) = (count + 1, FIRST_RETRY_DELAY, None);
             }
             Ok(Err(error)) | Err(error) if count == 0 => return Err(error),
+            Ok(Err(error)) if refusals >= REFUSALS_MAX => {
+                return Err(error.into_unfinished(
+                    "recording has stopped, because its credentials are refused: ",
+                    "; start it again with valid ones",
+                ));
+            }
             Ok(Err(error)) => {
                 on_event(RecorderEvent::Failed(error));
                 if failing_since.get_or_insert_with(Instant::now).elapsed() >= OUTAGE_MAX {
@@ -125,6 +142,16 @@ async fn attempt_point(
         (_, None) => {}
     }
     attempt
+}
+
+/// Whether the store refused its keys in the last attempt, or the cluster refuses the token.
+async fn are_credentials_refused(recorder: &PointRecorder<'_>) -> bool {
+    if recorder.options.folder.bucket.as_ref().is_some_and(|bucket| bucket.were_credentials_refused()) {
+        return true;
+    }
+    let Some(client) = &recorder.client else { return false };
+    let answer = timeout(TOKEN_CHECK_TIMEOUT, client.get_from_any_node("/v1/status")).await;
+    matches!(answer, Ok(Err(error)) if error.class() == ErrorClass::Unauthenticated)
 }
 
 /// Points go on without a controller, but none is removed then.

@@ -32,7 +32,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const POINTS_STAY: &str = ", the recorded points stay";
 
 const HELP: &str = "The first point copies the whole cluster, and each later one only the changes. After the first, the command
-reports a failure and tries again. It needs the same token, passphrase and variables as `flotilla backup`.
+reports a failure and tries again, unless the store's keys or the token are refused three times in a row. It needs the same
+token, passphrase and variables as `flotilla backup`.
 
 Exit codes:
   0  --count points are recorded

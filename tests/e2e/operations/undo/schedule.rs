@@ -1,6 +1,6 @@
 //! Restore points that the nodes record by themselves.
 
-use crate::support::{RunExt, SecuredCluster, Shell, until, until_some};
+use crate::support::{RunExt, SecuredCluster, Shell, one_node, until, until_some};
 use serde_json::json;
 use tests::Shape;
 
@@ -54,4 +54,25 @@ async fn another_node_continues_the_points() {
     let check = format!("flotilla backup check {}", status().await["last_point"]);
     assert!(shell.run(&check).await.stderr.contains("passphrase"));
     shell.text(&format!("{check} --passphrase-file passphrase")).await;
+}
+
+/// A recorder in the foreground exits once its token is revoked, so that its supervisor starts it with a new one.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revoked_token_ends_the_recorder() {
+    let mut secured = SecuredCluster::prepare(&one_node()).await;
+    secured.start_all().await;
+    let directory = secured.cluster.directory().to_owned();
+    let token = secured.create_token(json!({"name": "points", "role": "backup"})).await;
+    std::fs::write(directory.join("token"), token).unwrap();
+    let admin = secured.cli();
+    let recorder = secured.cli().in_folder(&directory).with_token_file("token");
+    let revoke = async {
+        until("there is a point", async || {
+            admin.json("restore-point schedule").await["last_point"].is_string()
+        })
+        .await;
+        admin.text("token revoke points").await;
+    };
+    let (run, ()) = tokio::join!(recorder.expect(1, "restore-point record points --every 1s"), revoke);
+    assert!(run.stderr.contains("its credentials are refused"), "{}", run.stderr);
 }

@@ -10,6 +10,8 @@ use crate::format::manifest::{StoredBackup, merge_chain};
 use crate::format::merge::SortedEntrySource;
 use crate::observer::Silent;
 use crate::points::lookup::list_points;
+use crate::store::path::BackupPath;
+use crate::store::s3::memory_store::MemoryS3Store;
 use client::Client;
 use embedded_node::{EmbeddedNode, EmbeddedNodeOptions};
 use futures_util::future::LocalBoxFuture;
@@ -230,4 +232,21 @@ async fn pending_changes_are_dropped_at_their_bound() {
         assert!(point.is_resync && point.manifest.since.is_some());
         assert!(keys_of(&point) == names);
     }
+}
+
+/// The loop outlasts single refusals of the store's keys, and ends when they persist, so that its supervisor can renew them.
+#[tokio::test(flavor = "multi_thread")]
+async fn refused_keys_end_the_loop() {
+    let (store, bucket) = MemoryS3Store::start().await;
+    let (_node, context, options) = start_node(Path::new("unused")).await;
+    let folder = BackupPath { bucket: Some(bucket), ..BackupPath::from("s3://b/points") };
+    let options = RecorderOptions { folder, count: None, ..options };
+    let mut events = String::new();
+    let recording = record_points(&context, &options, |event| {
+        events.push(if matches!(event, RecorderEvent::Recorded(_)) { 'P' } else { 'F' });
+        store.lock().unwrap().writes_left = (events != "PFF").then_some(0);
+    });
+    let error = in_time(recording).await.unwrap_err().to_string();
+    assert!(error.contains("credentials are refused") && error.contains("403"), "{error}");
+    assert_eq!(events, "PFFPFF");
 }

@@ -81,6 +81,12 @@ impl S3Bucket {
             tracing::debug!("trying the bucket again after an outage");
         }
         self.has_cleanup_failed.store(false, Ordering::Relaxed);
+        self.transport.was_refused.store(false, Ordering::Relaxed);
+    }
+
+    /// Whether the store has refused the credentials since the caller [began anew](Self::resume_after_outage).
+    pub(crate) fn were_credentials_refused(&self) -> bool {
+        self.transport.was_refused.load(Ordering::Relaxed)
     }
 
     pub(crate) fn check_not_aborted(&self) -> io::Result<()> {

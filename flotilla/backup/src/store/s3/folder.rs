@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::task::AbortHandle;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 const WRITE_LOCK: &str = "lock-write-";
 const READ_LOCK: &str = "lock-read-";
@@ -24,6 +24,12 @@ const REMOVAL_LOCK: &str = "lock-write-removing-";
 
 const LOCK_TTL_MS: u64 = 600_000;
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A lock that is younger by the store's clock is confirmed by a read alone.
+const REWRITE_AGE_MS: u64 = 10_000;
+
+/// Google Cloud Storage and Cloudflare R2 take one write a second to one name.
+const WRITE_GAP: Duration = Duration::from_secs(1);
 
 /// A prefix in a bucket.
 #[derive(Clone)]
@@ -43,12 +49,34 @@ struct LockRecord {
     uploads: BTreeMap<String, String>,
 }
 
+/// A lock object as the store has it.
+#[derive(Default)]
+struct StoredLock {
+    record: LockRecord,
+    /// By the store's clock; `None` if the store does not say.
+    age_ms: Option<u64>,
+}
+
+impl StoredLock {
+    /// A lock that cannot be judged is live.
+    fn is_live(&self) -> bool {
+        self.age_ms.is_none_or(|age_ms| age_ms < self.record.ttl_ms)
+    }
+}
+
+/// A lock object as its holder wants it.
+struct HeldLock {
+    record: LockRecord,
+    /// When the last write ended.
+    written_at: Instant,
+}
+
 /// A lock, released on drop. A writer that has not committed also removes its files then.
 pub(crate) struct S3FolderLock {
     pub(super) folder: S3Folder,
     name: String,
     /// Held while the object is written, so that an older record cannot replace a newer one.
-    record: Arc<Mutex<LockRecord>>,
+    held: Arc<Mutex<HeldLock>>,
     draft: Mutex<DraftPhase>,
     renewal: AbortHandle,
 }
@@ -166,24 +194,18 @@ impl S3Folder {
         let (name, record) =
             (format!("{kind}{}", random_hex()), LockRecord { ttl_ms: LOCK_TTL_MS, ..LockRecord::default() });
         self.bucket.run_blocking(self.put_lock(&name, &record))?;
-        let record = Arc::new(Mutex::new(record));
+        let held = Arc::new(Mutex::new(HeldLock { record, written_at: Instant::now() }));
         let renewal =
-            common::task::spawn(self.clone().renew_forever(name.clone(), record.clone())).abort_handle();
-        Ok(S3FolderLock {
-            folder: self.clone(),
-            name,
-            record,
-            draft: Mutex::new(DraftPhase::Absent),
-            renewal,
-        })
+            common::task::spawn(self.clone().renew_forever(name.clone(), held.clone())).abort_handle();
+        Ok(S3FolderLock { folder: self.clone(), name, held, draft: Mutex::new(DraftPhase::Absent), renewal })
     }
 
     async fn put_lock(&self, name: &str, record: &LockRecord) -> io::Result<()> {
         self.bucket.put_object(&self.object_key(name), serde_json::to_vec(record)?.into()).await
     }
 
-    /// The lock's record, and whether it is live; `None` if it is gone. A lock that cannot be judged is live.
-    async fn read_lock(&self, name: &str) -> io::Result<Option<(LockRecord, bool)>> {
+    /// `None` if the lock is gone.
+    async fn read_lock(&self, name: &str) -> io::Result<Option<StoredLock>> {
         let response =
             none_if_missing(self.bucket.get_object(&self.object_key(name), S3Payload::Empty).await)?;
         Ok(response.map(|response| {
@@ -191,24 +213,30 @@ impl S3Folder {
                 .unwrap_or(LockRecord { ttl_ms: LOCK_TTL_MS, ..LockRecord::default() });
             let times =
                 header_time_ms(&response.headers, DATE).zip(header_time_ms(&response.headers, LAST_MODIFIED));
-            let is_live =
-                times.is_none_or(|(now_ms, written_ms)| now_ms.saturating_sub(written_ms) < record.ttl_ms);
-            (record, is_live)
+            StoredLock { record, age_ms: times.map(|(now_ms, written_ms)| now_ms.saturating_sub(written_ms)) }
         }))
     }
 
-    /// An expired lock stays expired, since another command may be removing the folder.
-    async fn renew_lock(&self, name: &str, record: &LockRecord) -> io::Result<()> {
-        match self.read_lock(name).await? {
-            Some((_, true)) => self.put_lock(name, record).await,
-            _ => Err(io::Error::other("this command's lock in the bucket has expired")),
+    /// Writes the lock if it has aged, or lacks an upload. An expired lock stays expired, since another command may be removing the
+    /// folder.
+    async fn renew_lock(&self, name: &str, held: &mut HeldLock) -> io::Result<()> {
+        let stored = self.read_lock(name).await?.filter(StoredLock::is_live);
+        let stored =
+            stored.ok_or_else(|| io::Error::other("this command's lock in the bucket has expired"))?;
+        let has_uploads =
+            held.record.uploads.iter().all(|(file, id)| stored.record.uploads.get(file) == Some(id));
+        if has_uploads && stored.age_ms.is_none_or(|age_ms| age_ms < REWRITE_AGE_MS) {
+            return Ok(());
         }
+        self.put_lock(name, &held.record).await?;
+        held.written_at = Instant::now();
+        Ok(())
     }
 
-    async fn renew_forever(self, name: String, record: Arc<Mutex<LockRecord>>) {
+    async fn renew_forever(self, name: String, held: Arc<Mutex<HeldLock>>) {
         loop {
             sleep(RENEWAL_INTERVAL).await;
-            if let Err(error) = self.renew_lock(&name, &*record.lock().await).await {
+            if let Err(error) = self.renew_lock(&name, &mut *held.lock().await).await {
                 self.bucket.warn(&format!("cannot renew the lock on {}: {error}", self.prefix));
             }
         }
@@ -217,7 +245,7 @@ impl S3Folder {
     /// A lock that has gone since the listing counts as live: its writer may have just committed.
     async fn has_live_lock(&self, names: &[String]) -> io::Result<bool> {
         for name in names {
-            if Self::is_lock_name(name) && self.read_lock(name).await?.is_none_or(|(_, is_live)| is_live) {
+            if Self::is_lock_name(name) && self.read_lock(name).await?.is_none_or(|lock| lock.is_live()) {
                 return Ok(true);
             }
         }
@@ -228,7 +256,7 @@ impl S3Folder {
     async fn remove_files(&self, names: &[String]) -> io::Result<()> {
         let (locks, files): (Vec<_>, Vec<_>) = names.iter().partition(|name| name.starts_with(WRITE_LOCK));
         for lock in &locks {
-            self.abort_uploads(&self.read_lock(lock).await?.unwrap_or_default().0).await?;
+            self.abort_uploads(&self.read_lock(lock).await?.unwrap_or_default().record).await?;
         }
         for name in [files, locks].concat() {
             self.bucket.delete_object(&self.object_key(name)).await?;
@@ -280,17 +308,20 @@ impl S3FolderLock {
 
     /// Renews the lock; fails if it has expired.
     pub(super) async fn confirm_held(&self) -> io::Result<()> {
-        self.folder.renew_lock(&self.name, &*self.record.lock().await).await
+        self.folder.renew_lock(&self.name, &mut *self.held.lock().await).await
     }
 
     /// Records a multipart upload in the lock, so that another command can abort it.
     pub(super) async fn record_upload(&self, file: &str, id: &str) -> io::Result<()> {
-        self.record.lock().await.uploads.insert(file.to_owned(), id.to_owned());
-        self.confirm_held().await
+        let mut held = self.held.lock().await;
+        held.record.uploads.insert(file.to_owned(), id.to_owned());
+        // Before the lock is read, so that no wait falls between the check and the write.
+        sleep_until(held.written_at + WRITE_GAP).await;
+        self.folder.renew_lock(&self.name, &mut held).await
     }
 
     pub(super) async fn record_finished_file(&self, file: &str, size: u64) {
-        self.record.lock().await.uploads.remove(file);
+        self.held.lock().await.record.uploads.remove(file);
         if let DraftPhase::Writing(written) = &mut *self.draft.lock().await {
             written.insert(file.to_owned(), size);
         }
@@ -302,7 +333,7 @@ impl S3FolderLock {
             DraftPhase::Absent => folder.bucket.delete_object(&folder.object_key(&self.name)).await,
             DraftPhase::Committing => Ok(()),
             DraftPhase::Writing(_) => {
-                folder.abort_uploads(&*self.record.lock().await).await?;
+                folder.abort_uploads(&self.held.lock().await.record).await?;
                 // Without the lock, the files may be another command's.
                 self.confirm_held().await?;
                 folder.remove_files(&folder.file_names().await?).await

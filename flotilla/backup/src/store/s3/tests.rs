@@ -1,12 +1,14 @@
 //! The client against a scripted store, for the failures that a real one does not produce on request.
 
-use super::memory_store::{connect_bucket, read_request};
+use super::memory_store::{MemoryS3Store, connect_bucket, read_request};
 use super::{S3Bucket, S3Folder};
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 /// A bucket whose store sends these responses in turn, and then returns the heads of the requests.
 async fn scripted_bucket(responses: Vec<String>) -> (Arc<S3Bucket>, JoinHandle<Vec<String>>) {
@@ -85,6 +87,41 @@ async fn listings_are_whole() {
     assert!(bucket.list_prefix("f/").await.is_err());
 }
 
+/// Listings and new uploads are read in Amazon's namespace, in Google's, and without one.
+#[tokio::test]
+async fn every_stores_namespace_is_read() {
+    for namespace in [
+        " xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"",
+        " xmlns='http://doc.s3.amazonaws.com/2006-03-01'",
+        "",
+    ] {
+        let document = |root: &str, fields: &str| {
+            response(
+                200,
+                "",
+                &format!("<?xml version='1.0' encoding='UTF-8'?>\n<{root}{namespace}>{fields}</{root}>"),
+            )
+        };
+        let entries = "<Name>b</Name><IsTruncated>false</IsTruncated>\
+            <Contents><Key>f/a</Key><Generation>7</Generation><Size>3</Size></Contents>\
+            <CommonPrefixes><Prefix>f/d/</Prefix></CommonPrefixes>";
+        let (bucket, _store) = scripted_bucket(vec![
+            document("ListBucketResult", entries),
+            document("InitiateMultipartUploadResult", "<Key>k</Key><UploadId>id</UploadId>"),
+            document("Other", ""),
+        ])
+        .await;
+        let listed = bucket.list_prefix("f/").await.unwrap();
+        assert_eq!(
+            (listed.files, listed.folders),
+            ([("a".into(), 3)].into(), vec!["d".into()]),
+            "{namespace}"
+        );
+        assert_eq!(bucket.create_upload("k").await.unwrap(), "id");
+        assert!(bucket.list_prefix("f/").await.is_err());
+    }
+}
+
 /// Nothing is deleted if the writer finishes between the listing and the look at its lock, or after an outage.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn doubt_deletes_nothing() {
@@ -96,4 +133,31 @@ async fn doubt_deletes_nothing() {
         .run_blocking::<()>(async { Err(io::Error::new(io::ErrorKind::TimedOut, "outage")) })
         .unwrap_err();
     assert_eq!(folder.remove_unless_locked().unwrap_err().to_string(), "outage");
+}
+
+/// A lock is written when it has aged or gains an upload, and then not within a second of its last write. Reads confirm it
+/// otherwise, until it expires.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn locks_are_written_seldom() {
+    let (store, bucket) = MemoryS3Store::start().await;
+    store.lock().unwrap().writes_left = Some(100);
+    let writes = || 100 - store.lock().unwrap().writes_left.unwrap();
+    let pass = |seconds| store.lock().unwrap().now += Duration::from_secs(seconds);
+    let lock = S3Folder { bucket, prefix: "f/".into(), manifest: "m" }.lock_to_write().unwrap();
+    for _ in 0..3 {
+        lock.confirm_held().await.unwrap();
+        pass(4);
+    }
+    assert_eq!(writes(), 1);
+
+    let began = Instant::now();
+    lock.confirm_held().await.unwrap();
+    lock.record_upload("file", "id").await.unwrap();
+    assert!(began.elapsed() >= Duration::from_secs(1));
+    lock.record_finished_file("file", 1).await;
+    lock.confirm_held().await.unwrap();
+    assert_eq!(writes(), 3);
+
+    pass(600);
+    assert!(lock.confirm_held().await.unwrap_err().to_string().contains("expired"));
 }

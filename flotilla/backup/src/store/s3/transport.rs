@@ -16,7 +16,7 @@ use reqwest::{Method, StatusCode, Url};
 use rusty_s3::S3Action;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::{Instant, sleep};
 
@@ -34,12 +34,16 @@ const SIGNATURE_LIFETIME: Duration = Duration::from_secs(600);
 
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
+const AMAZON_NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
+
 /// Sends requests to one bucket.
 pub(super) struct S3Transport {
     pub(super) endpoint: S3Endpoint,
     pub(super) observer: Arc<dyn Observer>,
     /// What to add to this machine's clock to get the store's.
     clock_offset_ms: AtomicI64,
+    /// Whether the store has refused the credentials since this was last cleared.
+    pub(super) was_refused: AtomicBool,
 }
 
 /// What a request transfers.
@@ -57,7 +61,7 @@ pub(super) struct S3Response {
 
 impl S3Transport {
     pub(super) fn new(endpoint: S3Endpoint, observer: Arc<dyn Observer>) -> Self {
-        Self { endpoint, observer, clock_offset_ms: AtomicI64::new(0) }
+        Self { endpoint, observer, clock_offset_ms: AtomicI64::new(0), was_refused: AtomicBool::new(false) }
     }
 
     /// Sends a request that may be repeated. The error is `NotFound` for a missing object or upload, and `TimedOut` after all retries.
@@ -85,6 +89,7 @@ impl S3Transport {
                     let was_misdated = self.clock_offset_ms.load(Ordering::Relaxed).abs_diff(offset_ms)
                         > CLOCK_TOLERANCE_MS / 2;
                     if !was_misdated && !response.is_transient() {
+                        self.was_refused.fetch_or(response.refuses_credentials(&method), Ordering::Relaxed);
                         return Err(response.to_error());
                     }
                     response.to_error().to_string()
@@ -170,7 +175,7 @@ impl S3Response {
         &self,
         parse: impl FnOnce(&str) -> Result<T, E>,
     ) -> io::Result<T> {
-        parse(&String::from_utf8_lossy(&self.body))
+        parse(&with_amazon_namespace(&String::from_utf8_lossy(&self.body)))
             .map_err(|why| io::Error::other(format!("the response is not S3's: {why}")))
     }
 
@@ -183,6 +188,13 @@ impl S3Response {
     fn is_transient(&self) -> bool {
         matches!(self.status.as_u16(), 200 | 408 | 429 | 500 | 502..=504)
             || ["RequestTimeout", "BadDigest", "OperationAborted"]
+                .contains(&self.error_field("Code").as_str())
+    }
+
+    /// Good keys may lack the right to delete.
+    fn refuses_credentials(&self, method: &Method) -> bool {
+        (matches!(self.status.as_u16(), 401 | 403) && method != Method::DELETE)
+            || ["ExpiredToken", "InvalidToken", "TokenRefreshRequired"]
                 .contains(&self.error_field("Code").as_str())
     }
 
@@ -207,6 +219,16 @@ impl S3Response {
         let field = text.split_once(&format!("<{name}>")).and_then(|(_, rest)| rest.split('<').next());
         escape_line(field.unwrap_or_default())
     }
+}
+
+/// Gives the root element Amazon's namespace, the only one that rusty-s3 reads. Google has its own, and some stores have none.
+fn with_amazon_namespace(xml: &str) -> String {
+    let root = xml.match_indices('<').find(|(at, _)| xml[at + 1..].starts_with(char::is_alphabetic));
+    let Some((start, _)) = root else { return xml.to_owned() };
+    let Some(length) = xml[start..].find('>') else { return xml.to_owned() };
+    let tag = xml[start..start + length].trim_end_matches('/');
+    let words = Vec::from_iter(tag.split_whitespace().filter(|word| !word.starts_with("xmlns=")));
+    format!("{} xmlns=\"{AMAZON_NAMESPACE}\"{}", words.join(" "), &xml[start + tag.len()..])
 }
 
 /// A date in a response, in milliseconds since 1970.
