@@ -56,8 +56,9 @@ Exit codes:
   3  the backup restores, but lacks the shards, the trees, or chunks of the items, that are named
   129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it";
 
-const DELETE_HELP: &str = "The command also refuses a backup that is being read, or whose folder holds other files. It cannot see an incremental
-backup that is stored in another folder. If it is interrupted, run it again.
+const DELETE_HELP: &str =
+    "The command also refuses a backup that is being read, or whose folder holds other files.
+If it is interrupted, run it again.
 
 Exit codes: 0 done, 1 refused or failed, 2 wrong command line, 3 there is no backup.";
 
@@ -78,7 +79,7 @@ struct BackupArgs {
     /// The folder to create, or s3://BUCKET/PATH
     #[arg(required = true)]
     folder: Option<PathBuf>,
-    /// Copy only the changes since this backup; with --dated, `last` means the folder's latest
+    /// Copy only the changes since this backup, which must be beside the new one; with --dated, `last` means the folder's latest
     #[arg(long, value_name = "FOLDER")]
     since: Option<PathBuf>,
     /// Create a subfolder named after the nodes' time, such as 2026-12-21T03-00-00Z

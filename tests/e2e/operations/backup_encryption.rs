@@ -13,8 +13,9 @@ async fn an_encrypted_backup_needs_its_passphrase() {
         flotilla rate-limit set --space payroll 1000
         printf 'open sesame\r\n' > right; echo other > wrong
         flotilla backup all --dated --passphrase-file right
+        flotilla backup base --passphrase-file right; ln -s base latest
         flotilla kv --space payroll put b second
-        FLOTILLA_BACKUP_PASSPHRASE='open sesame' flotilla backup next --since all/*
+        FLOTILLA_BACKUP_PASSPHRASE='open sesame' flotilla backup next --since latest; rm latest
         (cd next; sha256sum -c SHA256SUMS)
         if grep -r payroll all next || gzip -t next/part-00001.gz; then exit 1; fi
         flotilla backup list all; flotilla status
@@ -31,6 +32,8 @@ async fn an_encrypted_backup_needs_its_passphrase() {
     );
     for (command, why) in [
         ("flotilla restore next", "is encrypted"),
+        ("flotilla backup apart --since all/* --passphrase-file right", "beside the new one"),
+        ("flotilla backup root@nas:backups", "root@nas: names another machine"),
         ("flotilla backup all --dated --keep 1", "is encrypted"),
         ("flotilla backup all --dated --keep 1 --passphrase-file wrong", "another passphrase"),
         ("flotilla restore plain --passphrase-file right", "is not encrypted"),

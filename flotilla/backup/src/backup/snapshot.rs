@@ -56,7 +56,7 @@ pub(crate) async fn write_snapshot(
     let (totals, parts) =
         write_entries_and_tombstones((&mut copied, &inventory), earlier, folder, step).await?;
     drop(progress);
-    let since = base.as_ref().map(|base| base.reference_relative_to(draft.final_path())).transpose()?;
+    let since = base.as_ref().map(BaseBackup::sibling_reference).transpose()?;
     let known = describe_snapshot(&copied, BackupManifest { since, ..known })?;
     // Frees the disk space of the groups' copies.
     drop(copied);

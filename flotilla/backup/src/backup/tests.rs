@@ -277,7 +277,7 @@ async fn save_backup(mut copied: ClusterSnapshot, place: &Path, base: Option<Bas
         id: place.display().to_string(),
         shards: SHARDS,
         taken_ms: copied.moment.taken_ms,
-        since: base.map(|base| base.reference_relative_to(&place.into()).expect("it is there")),
+        since: base.map(|base| base.sibling_reference().expect("it is there")),
         keys: total.keys,
         parts: parts.iter().map(|part| part.name.clone()).collect(),
         ..BackupManifest::default()

@@ -6,8 +6,7 @@ use crate::format::manifest::{BaseBackupRef, CHAIN_MAX, StoredBackup};
 use crate::observer::Observer;
 use crate::store::address::bucket_name;
 use crate::store::path::BackupPath;
-use common::path::parent_folder;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// The base of an incremental backup.
 pub(crate) struct BaseBackup {
@@ -68,42 +67,47 @@ impl BaseBackup {
         Ok(None)
     }
 
-    /// The reference to the base from a backup at `place`.
+    /// The reference to the base from its sibling: just its name, so that they can be moved together.
     ///
     /// # Errors
     /// If the base no longer exists.
-    pub(crate) fn reference_relative_to(&self, place: &BackupPath) -> Result<BaseBackupRef, Error> {
+    pub(crate) fn sibling_reference(&self) -> Result<BaseBackupRef, Error> {
         let last = &self.chain[0];
-        let folder = match place.bucket {
-            Some(_) => last.folder_name().into(),
-            None => base_reference_path(&place.address, &last.folder.address)?,
-        };
+        if last.folder.is_remote() {
+            return Ok(last.sibling_reference());
+        }
+        // The user may have named it through a link, such as `latest`.
+        let real =
+            last.folder.address.canonicalize().map_err(|error| last.folder.io_failure("find", error))?;
+        let folder = real.file_name().unwrap_or_default().into();
         Ok(BaseBackupRef { id: last.manifest.id.clone(), folder })
     }
 }
 
-/// The path of the base `since` for a new backup in the folder `parent`. In a bucket, the two must be siblings.
+/// The path of the base `since` for a new backup in the folder `parent`. The two must be siblings, because a deletion looks only
+/// there for backups that need its target.
 pub(crate) fn locate_base(since: &Path, parent: &BackupPath) -> Result<BackupPath, Error> {
     let base = parent.with_address(since);
-    match (bucket_name(since)?, &parent.bucket) {
-        (None, None) => Ok(base),
-        (Some(_), Some(_)) if base.parent() == *parent => Ok(base),
-        _ => Err(Error::Invalid(format!("--since must name a backup in {}", parent.display()))),
+    let is_sibling = match (bucket_name(since)?, &parent.bucket) {
+        (None, None) => match since.canonicalize() {
+            Ok(real) => parent.address.canonicalize().is_ok_and(|here| real.parent() == Some(here.as_path())),
+            // Opening it says what is wrong.
+            Err(_) => true,
+        },
+        (Some(_), Some(_)) => base.parent() == *parent,
+        _ => false,
+    };
+    if !is_sibling {
+        return Err(Error::Invalid(format!(
+            "--since must name a backup in {}, beside the new one: {}",
+            parent.display(),
+            since.display()
+        )));
     }
+    Ok(base)
 }
 
 /// Reports why the backup is full rather than incremental.
 pub(crate) fn warn_full_backup(why: &dyn std::fmt::Display, observer: &dyn Observer) {
     observer.warn(&format!("a whole backup is made: {why}"));
-}
-
-/// The path by which a backup at `place` refers to `folder`: just the name if they are siblings, so that they can be moved
-/// together.
-fn base_reference_path(place: &Path, folder: &Path) -> Result<PathBuf, Error> {
-    let whole = |path: &Path| path.canonicalize().map_err(|error| Error::on_path("find", path, error));
-    let folder = whole(folder)?;
-    let name = folder
-        .file_name()
-        .filter(|_| whole(parent_folder(place)).is_ok_and(|here| folder.parent() == Some(here.as_path())));
-    Ok(name.map_or_else(|| folder.clone(), PathBuf::from))
 }
