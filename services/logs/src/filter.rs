@@ -1,8 +1,8 @@
 //! The conditions of a search as they appear in URLs, which the routes, the page and the command share.
 
+use common::time::{parse_age_ms, parse_utc_time};
 use jiff::Timestamp;
 use proto::FormatLevel;
-use service_cli::time::{parse_age_ms, parse_utc_time};
 use service_host::{Host, Problem};
 use service_lines::{Line, LineQuery, LineStore, Severity};
 

@@ -4,13 +4,13 @@
 //! day runs the first time. An interval expression (a `*` or a step in its seconds, minutes or hours) follows elapsed time:
 //! there is no catch-up, and it runs in both passes of a repeated hour.
 
+use common::time::parse_absolute_time;
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Year};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_cli::time::parse_absolute_time;
 
 /// The upper bound of searches, in ms since 1970: the year 9000, within the calendar's range.
 const END_MS: u64 = 221_845_392_000_000;

@@ -1,8 +1,9 @@
 //! Positions in a topic as people write them: what [`ReadStart`] reads, and `time:` with a written time.
 
 use client::log::ReadStart;
+use common::time::parse_absolute_time;
 use service_cli::Failure;
-use service_cli::time::{parse_absolute_time, read_time_argument};
+use service_cli::arguments::read_time_argument;
 
 /// For routes and pages, where a time needs its date and zone.
 pub(crate) fn parse_position(text: &str) -> Result<ReadStart, String> {

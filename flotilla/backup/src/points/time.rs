@@ -3,7 +3,7 @@
 use crate::error::Error;
 use crate::observer::Observer;
 use crate::store::point_name::{PointName, parse_time_in_name};
-use service_cli::time::{TimeForm, parse_local_time};
+use common::time::{TimeForm, parse_local_time};
 
 /// The time to go back to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,7 +14,7 @@ pub enum PointTime {
     At(u64),
 }
 
-/// Parses `now` or `latest`, the name of a point or a dated backup, or a [time](service_cli::time). It tells `observer` the zone
+/// Parses `now` or `latest`, the name of a point or a dated backup, or a [time](common::time). It tells `observer` the zone
 /// that it has assumed.
 pub fn parse_point_time(text: &str, now_ms: u64, observer: &dyn Observer) -> Result<PointTime, Error> {
     let text = text.trim();

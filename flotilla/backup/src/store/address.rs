@@ -4,7 +4,7 @@ use super::path::BackupPath;
 use super::s3::{S3Bucket, S3Endpoint};
 use crate::error::Error;
 use crate::observer::Observer;
-use service_cli::arguments::check_local_path;
+use common::path::check_local_path;
 use std::path::Path;
 use std::sync::Arc;
 

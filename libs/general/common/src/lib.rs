@@ -31,5 +31,7 @@ pub mod terminal_escape;
 pub mod text;
 #[cfg(feature = "runtime")]
 pub mod throttle;
+#[cfg(feature = "time")]
+pub mod time;
 pub mod units;
 pub mod varint;

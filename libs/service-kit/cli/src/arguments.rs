@@ -1,8 +1,12 @@
-//! Parsers for ids, durations, sizes and paths on the command line. They accept every form that a command prints.
+//! Parsers for ids, times, sizes and paths on the command line. They accept every form that a command prints.
 
+use crate::failure::Failure;
+use crate::terminal::print_note;
 use clap::builder::{PathBufValueParser, TypedValueParser};
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use common::path::check_local_path;
+use common::time::{ParsedTime, parse_local_time};
+use std::path::PathBuf;
+use std::time::{Duration, UNIX_EPOCH};
 
 #[doc(inline)]
 pub use common::path::parent_folder;
@@ -24,21 +28,18 @@ pub fn local_path_parser() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| check_local_path(&path).map(|()| path))
 }
 
-/// Refuses what scp, rsync, restic and rclone take for another machine: a colon before the first slash, unless it is part of a
-/// time of day. The error omits what follows the machine's name, which may be a password.
-pub fn check_local_path(path: &Path) -> Result<(), String> {
-    let text = path.to_string_lossy();
-    let first = text.split('/').next().unwrap_or_default();
-    let is_clock = |(colon, _): (usize, &str)| {
-        let digits_before = first[..colon].bytes().rev().take_while(u8::is_ascii_digit).count();
-        let digits_after = first[colon + 1..].bytes().take_while(u8::is_ascii_digit).count();
-        digits_before > 0 && digits_after == 2 && !first.contains('@')
-    };
-    if first.match_indices(':').all(is_clock) {
-        return Ok(());
+/// Parses a [time](common::time) by this machine's clock and zone, and prints one without a zone back on stderr.
+///
+/// # Errors
+/// [`Failure::Usage`].
+pub fn read_time_argument(text: &str) -> Result<ParsedTime, Failure> {
+    #[allow(clippy::disallowed_methods, reason = "a command's user means the clock of this machine")]
+    let now_ms = UNIX_EPOCH.elapsed().map_or(0, to_millis);
+    let time = parse_local_time(text, now_ms).map_err(Failure::Usage)?;
+    if let Some(note) = &time.zone_note {
+        print_note(note);
     }
-    let remote = first.split([':', ',']).find(|part| !part.is_empty()).unwrap_or_default();
-    Err(format!("{remote}: names another machine or store; for a path on this machine, begin with ./"))
+    Ok(time)
 }
 
 /// A node's id, as `n1` or `1`.
@@ -86,28 +87,6 @@ fn parse_bounded_duration(text: &str, max: Duration, written: &str) -> Result<Du
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// Another program's name for a remote folder is refused by name, and a name with a time of day is local.
-    #[test]
-    fn remote_names_are_not_paths() {
-        for (text, remote) in [
-            ("root@nas:backups", "root@nas"),
-            ("root@10.0.0.5:22/backups", "root@10.0.0.5"),
-            ("nas1:2027", "nas1"),
-            ("nas:/srv/backups", "nas"),
-            ("b2:bucket:path", "b2"),
-            (":s3,secret_access_key=hidden:bucket", "s3"),
-            ("gs://bucket", "gs"),
-        ] {
-            let error = check_local_path(Path::new(text)).expect_err(text);
-            assert!(error.starts_with(&format!("{remote}: names another")), "{error}");
-        }
-        for text in
-            ["-", "backups", "./nas:backups", "/srv/a:b", "a/b:c", "3:00", "db-2027-01-04T03:00:00+01:00"]
-        {
-            assert_eq!(check_local_path(Path::new(text)), Ok(()), "{text}");
-        }
-    }
 
     /// A bare number means seconds, so an old millisecond value is rejected rather than awaited; no time overflows the
     /// clock.

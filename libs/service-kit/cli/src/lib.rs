@@ -43,7 +43,6 @@ mod resource_flags;
 mod route_call;
 pub mod signals;
 pub mod terminal;
-pub mod time;
 
 pub use command::{CliCommand, CommandHelpGroup, block_on};
 pub use failure::{Failure, ShutdownSignal};

@@ -1,7 +1,7 @@
 use super::*;
 use crate::times::to_zoned;
+use common::time::parse_absolute_time;
 use proptest::prelude::*;
-use service_cli::time::parse_absolute_time;
 
 fn user_crontab(text: &str) -> Crontab {
     Crontab::parse(text, CrontabFormat::User, "Europe/Oslo")

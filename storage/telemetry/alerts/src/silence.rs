@@ -4,9 +4,9 @@
 //! it; if it resolves first, receivers never hear of it. Receivers that already know of an alert always get its resolution.
 
 use crate::rule::{RuleDuration, check_length};
+use common::time::parse_absolute_time;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_cli::time::parse_absolute_time;
 use service_metrics_definitions::DefinitionError;
 use service_promql::Query;
 use service_series::Matcher;

@@ -63,9 +63,8 @@ async fn a_revoked_token_ends_the_recorder() {
     secured.start_all().await;
     let directory = secured.cluster.directory().to_owned();
     let token = secured.create_token(json!({"name": "points", "role": "backup"})).await;
-    std::fs::write(directory.join("token"), token).unwrap();
     let admin = secured.cli();
-    let recorder = secured.cli().in_folder(&directory).with_token_file("token");
+    let recorder = secured.cli_as(&token).in_folder(&directory);
     let revoke = async {
         until("there is a point", async || {
             admin.json("restore-point schedule").await["last_point"].is_string()

@@ -1,6 +1,5 @@
 //! Splits a written time into its fields. Programs print the same fields in many orders, and each word's shape says which it is.
 
-use super::TimeForm;
 use super::zone::{ZoneFields, parse_offset};
 use jiff::Span;
 use jiff::civil::{Date, DateTime, Time};
@@ -21,6 +20,17 @@ const MONTHS: [&str; 12] = [
     "november",
     "december",
 ];
+
+/// Which parts a time was written with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimeForm {
+    /// A whole point in time.
+    Instant,
+    /// A date alone, which stands for the start of that day.
+    Date,
+    /// A time of day alone, which stands for today.
+    TimeOfDay,
+}
 
 /// The fields of a time. It has a date or a time of day, and its date is whole or absent.
 #[derive(Default)]

@@ -5,7 +5,7 @@
 //!
 //! | Function | For | Without a zone |
 //! |---|---|---|
-//! | [`read_time_argument`], [`parse_local_time`] | commands | this machine's zone |
+//! | [`parse_local_time`] | commands | this machine's zone |
 //! | [`parse_utc_time`] | searches at a node, whose results are in UTC | UTC |
 //! | [`parse_absolute_time`] | other routes | refused |
 //!
@@ -16,8 +16,8 @@ mod fields;
 mod tests;
 mod zone;
 
-use crate::failure::Failure;
-use crate::terminal::print_note;
+pub use fields::TimeForm;
+
 use fields::TimeFields;
 use jiff::tz::TimeZone;
 use jiff::{Span, SpanRelativeTo, Timestamp, ZonedDateTime};
@@ -39,36 +39,11 @@ pub struct ParsedTime {
     pub zone_note: Option<String>,
 }
 
-/// Which parts a time was written with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TimeForm {
-    /// A whole point in time.
-    Instant,
-    /// A date alone, which stands for the start of that day.
-    Date,
-    /// A time of day alone, which stands for today.
-    TimeOfDay,
-}
-
 /// What fills in the parts that a text leaves out.
 struct Defaults<'a> {
     now_ms: u64,
     /// Called only if the text needs it, so that a wrong `TZ` spoils no time that has its own zone.
     zone: &'a dyn Fn() -> Result<TimeZone, String>,
-}
-
-/// Parses a command's argument by this machine's clock and zone, and prints a time without a zone back on stderr.
-///
-/// # Errors
-/// [`Failure::Usage`].
-pub fn read_time_argument(text: &str) -> Result<ParsedTime, Failure> {
-    #[allow(clippy::disallowed_methods, reason = "a command's user means the clock of this machine")]
-    let now = ParsedTime::in_utc(Timestamp::now());
-    let time = parse_local_time(text, now.unix_ms).map_err(Failure::Usage)?;
-    if let Some(note) = &time.zone_note {
-        print_note(note);
-    }
-    Ok(time)
 }
 
 /// Parses a time that is in this machine's zone unless it names another.
