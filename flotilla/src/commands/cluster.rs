@@ -6,6 +6,7 @@ use crate::commands::admin::AdminConnectionArgs;
 use crate::commands::ready::wait_until_ready;
 use crate::commands::token::read_or_create_recovery_key;
 use futures_util::future::try_join_all;
+use kvserver::RecoveryKey;
 use kvserver::service::FoundingJson;
 use serde::Deserialize;
 use serde_json::json;
@@ -88,15 +89,19 @@ pub(crate) async fn run(args: ClusterArgs, profiles: &ProfileStore) -> Result<()
     let waiting = nodes.iter().find(|(_, founding)| founding.cluster_id.is_none());
     let (address, founding) =
         waiting.or(nodes.first()).ok_or_else(|| Failure::Usage("--nodes is empty".into()))?;
-    let key_file = || match &recovery_key {
-        Some(file) => Ok(file.clone()),
-        None => default_key_file(profiles, &founding.cluster),
+    let load_key = || -> Result<_, Failure> {
+        let file = match &recovery_key {
+            Some(file) => file.clone(),
+            None => default_key_file(profiles, &founding.cluster)?,
+        };
+        Ok((read_or_create_recovery_key(&file)?, file))
     };
+    let mut loaded_key = None;
     let cluster_id = match &founding.cluster_id {
         Some(id) => id.clone(),
         None => {
             // First, so that no cluster is founded whose key cannot be stored.
-            read_or_create_recovery_key(&key_file()?)?;
+            loaded_key = Some(load_key()?);
             found_cluster(address, deadline).await?
         }
     };
@@ -106,7 +111,8 @@ pub(crate) async fn run(args: ClusterArgs, profiles: &ProfileStore) -> Result<()
     for node in &addresses {
         wait_until_ready(&http, node, deadline).await.map_err(|why| unfinished(format!("{node} {why}")))?;
     }
-    let key = ensure_recovery_key(&connection(address), &key_file).await;
+    // The file is read only once, because it may be a pipe.
+    let key = ensure_recovery_key(&connection(address), || loaded_key.map_or_else(load_key, Ok)).await;
     let (key_id, key_file) = key.map_err(|why| unfinished(format!("it may lack a recovery key: {why}")))?;
 
     let name = &founding.cluster;
@@ -226,13 +232,12 @@ async fn found_cluster(node: &str, deadline: Instant) -> Result<String, Failure>
 /// Returns the id of the cluster's recovery key, and its file if this run has set it.
 async fn ensure_recovery_key(
     admin: &AdminConnectionArgs,
-    key_file: &dyn Fn() -> Result<PathBuf, Failure>,
+    load_key: impl FnOnce() -> Result<(RecoveryKey, PathBuf), Failure>,
 ) -> Result<(String, Option<PathBuf>), Failure> {
     if let RecoveryKeyStatus { id: Some(id) } = RouteCall::get(RECOVERY_KEY_PATH).fetch(admin).await? {
         return Ok((id, None));
     }
-    let file = key_file()?;
-    let key = read_or_create_recovery_key(&file)?;
+    let (key, file) = load_key()?;
     let request = RouteCall::put(RECOVERY_KEY_PATH, json!({"recovery_key": key.reveal()}));
     let RecoveryKeyStatus { id } = request.fetch(admin).await?;
     let id = id.ok_or_else(|| Failure::Failed("the node has stored none".into()))?;
