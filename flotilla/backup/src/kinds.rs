@@ -4,10 +4,11 @@
 //! without each other and without the chunks. The commands call all bulk data files.
 
 use crate::error::Error;
+use common::btree::CollectBTree;
 use kvserver::service::SpaceJson;
 use service_catalog::{all_data_kinds, all_services};
 use service_host::{DataKind, RestorePlan, SettingsRestorePlan, chunks};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 static KINDS: LazyLock<Vec<Box<dyn DataKind>>> = LazyLock::new(all_data_kinds);
@@ -33,8 +34,15 @@ static ATTACHED: LazyLock<BTreeMap<&str, &str>> = LazyLock::new(|| {
     spaces_naming_blobs().flat_map(attached).collect()
 });
 
+/// The spaces all of whose keys a plan merges.
+static MERGED: LazyLock<BTreeSet<&str>> = LazyLock::new(|| {
+    let plans = new_restore_plans();
+    let declared = KINDS.iter().flat_map(|kind| kind.spaces()).map(|space| space.name);
+    declared.filter(|name| plans.iter().any(|plan| plan.covers(name) && plan.merges_all_keys())).collect_set()
+});
+
 /// Refuses the spaces of services that are not built in: a restore would lack their plans.
-pub(crate) fn check_features(spaces: &[&SpaceJson]) -> Result<(), Error> {
+pub(crate) fn check_features(spaces: &[SpaceJson]) -> Result<(), Error> {
     spaces.iter().try_for_each(|SpaceJson { name, .. }| match service_catalog::missing_feature(name) {
         Some(feature) => Err(Error::Failed(format!(
             "the space {name} needs a flotilla that is built with the feature {feature}"
@@ -66,6 +74,11 @@ pub(crate) fn blob_owners(space: &str) -> &'static [&'static dyn DataKind] {
 
 pub(crate) fn names_blobs(space: &str) -> bool {
     BLOB_OWNERS.contains_key(space)
+}
+
+/// Whether a load adds to the cluster's keys in this space, whatever these are, instead of copying the backup's one by one.
+pub(crate) fn is_merged_space(name: &str) -> bool {
+    name == chunks::SPACE || MERGED.contains(name)
 }
 
 /// An attached space is an ordinary one if `all` spaces lack the one that it refers to.

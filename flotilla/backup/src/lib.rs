@@ -69,7 +69,7 @@ pub use points::time::{PointTime, format_point_time, parse_point_time};
 pub use recovery::Recovery;
 pub use report::BackupReport;
 pub use restore::{
-    REVISIONS_ABOVE_MAX, Restore, RestoreOptions, RestorePreviewReport, RestoreReport, RestoredData,
+    LoadedData, REVISIONS_ABOVE_MAX, Restore, RestoreOptions, RestorePreviewReport, RestoreReport,
     fetch_scheduled_destination, preview_restore, restore_only_signing_key,
 };
 pub use retention::removal::delete_backup;

@@ -12,7 +12,7 @@ pub trait Observer: Send + Sync {
     /// The operation continues, but the operator should know this.
     fn warn(&self, message: &str);
 
-    /// Zero or more whole lines on which automations are paused.
+    /// Zero or more whole lines for the operator, such as the plan of a restore.
     fn note(&self, lines: &str);
 
     /// Decides whether the operation continues. An error ends it before it has changed anything.
@@ -65,13 +65,8 @@ pub enum Stage {
 
 /// A step that loses data, and needs consent.
 pub enum Question<'a> {
-    /// The keys of another cluster's backup will replace this cluster's.
-    ReplaceKeys,
-    /// `--replace` will undo what was written since the backup.
-    ReplaceData {
-        /// The counts of the changes, in whole lines.
-        preview: &'a str,
-    },
+    /// The plan that a restore has just shown changes or deletes data.
+    ReplaceData,
     /// The directories hold two histories, and the backup will have only one.
     DropHistory(&'a StoppedCluster),
     /// Groups will be given up.

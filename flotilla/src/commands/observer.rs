@@ -61,11 +61,7 @@ impl TerminalObserver {
         }
         match question {
             _ if self.is_confirmed => Ok(()),
-            // Scripts that copy data between clusters only get the warning, because they must keep working.
-            Question::ReplaceKeys if require_terminal("keys").is_err() => Ok(()),
-            Question::ReplaceKeys => ask_confirmation("Replace them? [y/N] ".to_owned()).await,
-            Question::ReplaceData { preview } => {
-                write_stderr(preview).map_err(Failure::from_error)?;
+            Question::ReplaceData => {
                 require_terminal("what was written there since the backup")?;
                 ask_confirmation("Put this back, and lose what was written there since? [y/N] ".to_owned())
                     .await

@@ -8,7 +8,6 @@ use crate::commands::backup_error::{from_failure, into_failure};
 use crate::commands::interruption::{interruptible, run_until_signal};
 use crate::commands::observer::TerminalObserver;
 use crate::commands::selection::SelectionArgs;
-use crate::commands::space::set_rules_command;
 use crate::commands::token::read_recovery_key;
 use clap::Args;
 use flotilla_backup::{
@@ -22,7 +21,6 @@ use service_cli::output::{OutputFormat, write_line};
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::{Failure, NodesFlag};
 use service_host::RESTORE_SPACE;
-use std::cell::Cell;
 use std::fmt::Display;
 use std::path::PathBuf;
 use std::pin::pin;
@@ -30,36 +28,31 @@ use std::time::Duration;
 use summary::{format_summary, print_preview};
 use tokio::time::sleep;
 
-/// How long to wait after an interruption for spaces' rules to be reinstated, or for a nearly complete restore to finish.
+/// How long to wait after an interruption for a nearly complete restore to finish.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 const HELP: &str = "All files are verified first, and nothing is written if one is damaged. An incremental backup is restored together with
 the backups it builds on.
 
-The cluster may have other nodes, groups and shards than the original. A cluster that holds keys is refused, unless
---into-existing is given: then the backup's keys replace those of the same name, and other keys stay. Its tokens
-and etcd users stay unchanged. A new cluster gets the backup's tokens in addition to its own.
+Every restore computes a plan, shows it, and applies it; --dry-run lists the plan's items and stops. If the plan changes or deletes
+anything, the command asks, and without a terminal it needs --yes. An item that a client has changed since the plan stays, and
+the command then exits with 1.
 
-With --space only that space is restored, with its limits, access, sequences and TTLs; the cluster's other spaces and its tokens
-are not touched. The space must be missing or empty, unless --into-existing is given. --as restores it under another name.
+The cluster may have other nodes, groups and shards than the original, and must be at format level 5 or above. The destination must
+be missing or empty, unless --into-existing creates and changes items, or --replace also deletes what the backup lacks.
 
---prefix, --key, --redis-db, --bucket, --file, --topic and --app select other parts. They are compared with the running cluster, and
-only the differences are written. The destination must be missing or empty, unless --into-existing creates and changes, or
---replace also deletes what the backup lacks. --replace without a selection puts all data back, but not tokens, certificates,
-the clock, registrations, logs or metrics.
+A new cluster gets the whole backup, and its tokens in addition to its own. --replace without a selection puts all data back, but
+not tokens, certificates, the clock, registrations, logs or metrics.
 
-Otherwise files and topics are restored together, and only into a cluster that has neither, even with --into-existing. --space flotilla-files
-or --space flotilla-log restores only them. Persistent pub/sub topics also need --space pubsub, with them or afterwards.
-Logs and metrics come with them. They are added to the cluster's own, unless those have the same origin.
+--space, --prefix, --key, --tree, --redis-db, --bucket, --file, --topic and --app select parts, and --as restores one under another
+name. A space that only stores other datasets, such as flotilla-files, is refused. A space or bucket that exists keeps its
+access rules and limits, and the copy of a bucket or file is private.
 
-A tree is replaced whole, and serves no client meanwhile. Its keys keep their revisions, and it continues above them.
-It loses its newer keys and its history, even with --into-existing.
-
---tree loads only that tree, with its etcd users if the cluster has no record of them. It must be missing or empty. With
---into-existing or --replace, --tree writes only the differences, and the tree keeps serving and keeps its history.
+A missing tree comes with its etcd users. Its keys keep their revisions, and it continues above them. A tree that is in use keeps
+serving, and gets the differences as ordinary writes.
 
 The command lists the retention, lifecycle rules, schedules, jobs, alerts and tokens that return, and pauses them until it ends.
-With --paused they wait for `flotilla automation resume`, and so do rules that could delete the cluster's own data.
+With --paused they wait for `flotilla automation resume`.
 
 An interrupted restore resumes when it is started again. Restored keys get the versions of new keys. Expiring keys, records,
 logs, metrics and open uploads keep the time that they had left, however old the backup is.
@@ -72,8 +65,8 @@ S3 keys and chosen passwords work in a new cluster only with --recovery-key. Wit
 Exit codes:
   0  done
   1  failed: run it again to resume
-  2  the command line is wrong
-  3  there is no point for --at, or the backup has nothing to compare for a selection
+  2  the command line is wrong, or the plan needs --yes
+  3  there is no point for --at, or the backup has nothing for a selection
   129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it: run it again to resume";
 
 /// Restore a backup into a cluster.
@@ -109,7 +102,7 @@ pub(crate) struct RestoreArgs {
     /// Keep the backup's retention, schedules, tokens and other automations paused afterwards, as for a drill
     #[arg(long)]
     paused: bool,
-    /// Do not ask before the keys of another cluster's backup replace this one's, or before --replace
+    /// Do not ask before data is changed or deleted
     #[arg(long)]
     yes: bool,
     /// Leave out the backup's buckets, files, topics, logs and metrics
@@ -182,15 +175,17 @@ impl RestoreArgs {
             replaces: self.replace,
             paused: self.paused,
             without_files: self.without_files,
+            recovery_key: self.recovery_key.as_deref().map(read_recovery_key).transpose()?,
             revisions_above: self.revisions_above,
             tree_revisions_above: self.tree_revisions_above.or(self.revisions_above),
             timeout: self.timeout,
             resume_flags: self.resume_flags(),
         };
-        if !options.is_bulk_load() && (self.recovery_key.is_some() || options.tree_revisions_above.is_some())
+        if !options.selects_whole_datasets()
+            && (self.recovery_key.is_some() || options.tree_revisions_above.is_some())
         {
             let why = "--recovery-key, --revisions-above and --tree-revisions-above need a whole backup, whole spaces or whole \
-                       trees, without --replace, and --tree without --into-existing";
+                       trees, without --replace";
             return Err(Failure::Usage(why.to_owned()));
         }
         Ok(options)
@@ -202,9 +197,10 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
     let context = command_context(&args.nodes, TerminalObserver { is_confirmed: args.yes });
     // Before signals are caught, which could not end a read that blocks on a pipe.
     let options = args.to_options(&context).await?;
-    if let (Some(file), true) = (&args.recovery_key, args.selection.space == [access::SIGNING_SPACE]) {
-        let key = read_recovery_key(file)?;
-        restore_only_signing_key(&context, &options, &key, args.dry_run).await.map_err(into_failure)?;
+    if let Some(key) =
+        options.recovery_key.as_ref().filter(|_| args.selection.space == [access::SIGNING_SPACE])
+    {
+        restore_only_signing_key(&context, &options, key, args.dry_run).await.map_err(into_failure)?;
         let text = if args.dry_run {
             "the backup has a signing key; nothing was written"
         } else {
@@ -216,17 +212,15 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
         return print_preview(args.output, &preview_restore(&context, &options).await.map_err(into_failure)?)
             .await;
     }
-    let key = Cell::new(args.recovery_key.as_deref().map(read_recovery_key));
-    let (mut signals, mut restore) = (ShutdownSignalReceiver::install_handlers()?, Restore::default());
-    let load_key = || key.take().transpose().map_err(from_failure);
+    let mut signals = ShutdownSignalReceiver::install_handlers()?;
+    let mut restore = Restore::default();
     let writing = async {
         let folder = interruptible(options.folder.clone()).map_err(from_failure)?;
         let options = RestoreOptions { folder, ..options };
-        restore.write_data(&context, &options, &load_key).await
+        restore.write_data(&context, &options).await
     };
     let written = run_until_signal(&mut signals, writing, ": run the same command to resume").await;
     if written.is_err() {
-        reinstate_space_rules(&mut restore, &mut signals).await;
         restore.warn_if_begun(&context);
     }
     let report = written?;
@@ -254,20 +248,4 @@ async fn finish_restore(restore: &Restore, signals: &mut ShutdownSignalReceiver)
         _ = signals.recv_force_quit() => {}
     }
     Err(Failure::Interrupted(signal, unended(&format!("ended by {signal}"))))
-}
-
-/// Reinstates the rules of spaces that the restore lifted, or logs how to do so.
-async fn reinstate_space_rules(restore: &mut Restore, signals: &mut ShutdownSignalReceiver) {
-    tokio::select! {
-        () = restore.reinstate_space_rules() => {}
-        () = sleep(CLEANUP_TIMEOUT) => {}
-        _ = signals.recv_force_quit() => {}
-    }
-    for space in restore.spaces_with_lifted_rules() {
-        let (name, command) = (&space.name, set_rules_command(space));
-        tracing::warn!(
-            "the space {name} may be open still: `{command}` gives it back the rules that it had, and so does the \
-             next restore if this one did not finish"
-        );
-    }
 }

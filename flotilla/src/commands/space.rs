@@ -200,22 +200,6 @@ fn access_name(access: AccessJson) -> &'static str {
     }
 }
 
-/// The command line that applies `space`'s rules to an unrestricted space.
-pub(crate) fn set_rules_command(space: &SpaceJson) -> String {
-    let limits = [
-        ("keys-max", space.keys_max),
-        ("bytes-max", space.bytes_max),
-        ("value-bytes-max", space.value_bytes_max),
-    ];
-    let limits = limits.into_iter().filter_map(|(name, most)| Some(format!(" --{name} {}", most?)));
-    format!(
-        "flotilla space set {} --access {}{}",
-        space.name,
-        access_name(space.access),
-        limits.collect::<String>()
-    )
-}
-
 fn format_limits(space: &SpaceJson) -> String {
     let limits = [
         space.keys_max.map(|most| format!("{most} keys")),

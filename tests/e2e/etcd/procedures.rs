@@ -41,7 +41,7 @@ async fn http_reads_a_tree_and_its_history() {
     cli.expect(3, "tree show etcd").await;
 }
 
-/// After a restore into the same cluster, revisions go on above all earlier ones. Open and resumed watches are told to list again.
+/// After a deleted tree is restored into the same cluster, revisions go on above all earlier ones. Open and resumed watches are told to list again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_compacts_every_watch() {
     let (etcd, node) = EtcdCluster::start_one().await;
@@ -51,7 +51,9 @@ async fn a_restore_compacts_every_watch() {
     let lost = node.put("k", "lost").await;
     node.put("other", "lost").await;
     let mut open = node.watch(0).await;
-    cli.text(&format!("restore {backup} --space flotilla-trees --into-existing")).await;
+    cli.run(&format!("restore {backup} --space etcd --into-existing")).await.expect(3, &["--tree etcd"]);
+    cli.text("tree delete etcd --yes").await;
+    cli.text(&format!("restore {backup} --tree etcd")).await;
 
     let restored = node.read_all().await;
     assert_eq!(
@@ -93,8 +95,8 @@ async fn one_tree_is_restored_alone() {
         let (cli, other) = (etcd.cluster.cli(), other_tree(etcd).await);
         let kept = other.put("k", "kept").await.expect("a put");
         cli.expect(1, &format!("restore {backup} --tree etcd")).await;
-        cli.expect(1, &format!("restore {backup} --tree unknown")).await;
-        node.call("kv/deleterange", json!({"key": "k"})).await;
+        cli.expect(3, &format!("restore {backup} --tree unknown")).await;
+        cli.text("tree delete etcd --yes").await;
         let summary = cli.text(&format!("restore {backup} --tree etcd")).await;
         assert!(summary.starts_with("3 keys"), "the root, one version and the users: {summary}");
         let users = node.call("auth/user/list", json!({})).await;
@@ -105,12 +107,8 @@ async fn one_tree_is_restored_alone() {
         assert_eq!(other.put("k", "next").await.expect("a put"), kept + 1);
         last = revision(&restored);
     }
-    foreign
-        .cluster
-        .cli()
-        .run(&format!("restore {backup} --space flotilla-trees --into-existing --yes"))
-        .await
-        .expect(0, &["replaced whole"]);
+    let whole = format!("restore {backup} --into-existing --yes");
+    foreign.cluster.cli().run(&whole).await.expect(0, &["lose their history"]);
     assert!((last + 1..100_000_000_000_000).contains(&foreign_node.put("k", "new").await));
 }
 
@@ -123,7 +121,7 @@ async fn a_restore_keeps_the_current_users() {
     cli.text(&format!("backup {backup}")).await;
     node.call("auth/user/delete", json!({"name": "old"})).await;
     node.call("auth/user/add", json!({"name": "new", "options": {"no_password": true}})).await;
-    cli.run(&format!("restore {backup} --into-existing")).await.expect(0, &["keeps its own etcd users"]);
+    cli.expect(0, &format!("restore {backup} --into-existing")).await;
     // Unlike a list, a change never goes by the node's copy.
     node.refusal("auth/user/delete", json!({"name": "old"})).await;
     node.call("auth/user/delete", json!({"name": "new"})).await;
@@ -181,10 +179,7 @@ async fn a_restore_keeps_a_long_value() {
     let manifest = std::fs::read(format!("{backup}/manifest.json")).expect("a manifest");
     let manifest: serde_json::Value = serde_json::from_slice(&manifest).expect("JSON");
     assert_eq!(manifest["format"], 5, "earlier releases refuse it");
-    tree.put("k", "later").await.expect("a write");
-    cli.text(&format!(
-        "restore {backup} --space flotilla-trees --into-existing --passphrase-file {passphrase}"
-    ))
-    .await;
+    cli.text("tree delete etcd --yes").await;
+    cli.text(&format!("restore {backup} --tree etcd --passphrase-file {passphrase}")).await;
     assert!(tree.get("k").await.expect("a read").is_some_and(|entry| entry.value == values[1]));
 }

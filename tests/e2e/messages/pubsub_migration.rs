@@ -222,7 +222,7 @@ async fn a_restored_stream_waits_behind_its_topic() {
     };
     until("the stream has moved", async || !has_stream().await).await;
 
-    let warning = cluster.flotilla(0, &["restore", &backup, "--into-existing"]).await.stderr;
+    let warning = cluster.flotilla(0, &["restore", &backup, "--into-existing", "--yes"]).await.stderr;
     assert!(warning.contains("already has the topic held"), "{warning}");
     until("the migration has met the stream", async || {
         assert!(has_stream().await, "the restored stream was dropped");

@@ -37,7 +37,7 @@ async fn an_encrypted_backup_needs_its_passphrase() {
         ("flotilla backup all --dated --keep 1", "is encrypted"),
         ("flotilla backup all --dated --keep 1 --passphrase-file wrong", "another passphrase"),
         ("flotilla restore plain --passphrase-file right", "is not encrypted"),
-        ("flotilla restore cut --passphrase-file right", "part-00001.gz is damaged"),
+        ("flotilla restore cut --into-existing --passphrase-file right", "part-00001.gz is damaged"),
         ("flotilla backup check orphan --passphrase-file right", "manifest.json is damaged"),
         ("FLOTILLA_BACKUP_PASSPHRASE= flotilla backup empty", "passphrase is empty"),
         ("flotilla backup -", "cannot be piped"),

@@ -139,7 +139,7 @@ async fn the_upgrade_loses_nothing() {
     ledger.verify(&installation, "writing at the new level").await;
 }
 
-/// Full and incremental backups restore everything: at once, space by space, and after an abandoned attempt.
+/// Full and incremental backups restore everything: into a new cluster, beside other data, and after an abandoned attempt.
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_restore_everything() {
     let (source, mut ledger) = start(Shape { groups: 2, ..Shape::default() }).await;
@@ -154,7 +154,7 @@ async fn backups_restore_everything() {
     ledger.verify_and_write(&source, "restoring one space").await;
     drop(source);
     backups::restore_into_new_cluster(&latest).await;
-    backups::restore_named_spaces(&latest).await;
+    backups::restore_beside_other_data(&latest).await;
     backups::abandon_and_repeat_restore(&full).await;
 }
 

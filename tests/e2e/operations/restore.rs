@@ -13,7 +13,6 @@ use std::time::Duration;
 use tests::{Cluster, Run, Shape, eventually, run};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::TcpStream;
-use tokio::process::Child;
 use tokio::sync::Barrier;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -125,7 +124,7 @@ async fn tokens_are_restored_once() {
     assert!(kept.contains("node-1") && !kept.contains("node-2"), "{kept}");
 
     new.cli().expect(0, "token revoke app").await;
-    new.cli().expect(0, &["restore", &backup, "--into-existing"]).await;
+    new.cli().expect(0, &["restore", &backup, "--into-existing", "--yes"]).await;
     assert!(!new.cli().text("token list").await.contains("app"));
 }
 
@@ -151,7 +150,7 @@ async fn numbers_are_given_once() {
     take(&after, "ahead/", 5).await;
     let backup = old.path("backup");
     old.flotilla(0, &["backup", &backup]).await;
-    new.flotilla(0, &["restore", &backup, "--into-existing"]).await;
+    new.flotilla(0, &["restore", &backup, "--into-existing", "--yes"]).await;
     after.delete("jobs/0000000003").await.expect("it was restored");
     for (prefix, next) in [("jobs/", 4), ("behind/", 4), ("ahead/", 6)] {
         assert_eq!(after.put_next(prefix, "v").await.expect("written").number, next, "{prefix}");
@@ -264,55 +263,14 @@ async fn billing(cluster: &Cluster) -> (Value, Value) {
     (billing["access"].clone(), billing["keys_max"].clone())
 }
 
-/// Starts a restore and waits until it has opened the space.
-async fn begin(cluster: &Cluster, backup: &str) -> Child {
-    let child = cluster.cli().spawn(&["restore", backup, "--into-existing"]);
-    eventually("the space is open", || async {
-        (billing(cluster).await == ("full".into(), Value::Null)).then_some(())
-    })
-    .await;
-    child
-}
-
-/// Below level 5, an interrupted restore puts a space's old rules back, unless they were changed meanwhile; after a killed restore, the
-/// next restore of any backup does. A completed restore leaves the backup's rules.
+/// A cluster below level 5 is refused before anything is written.
 #[tokio::test(flavor = "multi_thread")]
-async fn rules_are_put_back() {
+async fn an_unfinished_upgrade_is_refused() {
     let cluster = Cluster::restore(Shape::default(), "golden/v2/pubsub.tar.gz".as_ref()).await;
-    let client = cluster.client().await;
-    let value = vec![b'v'; 1_000];
-    let puts =
-        (0..20_000).map(|number| client::Operation::put(number.to_string(), &value, WritePrecondition::Any));
-    assert!(client.batch(puts).await.iter().all(Result::is_ok));
-    cluster.flotilla(0, &["space", "add", "billing", "--keys-max", "1000"]).await;
-    let [backup, other] = ["backup", "other"].map(|name| cluster.path(name));
+    let backup = cluster.path("backup");
     cluster.flotilla(0, &["backup", &backup]).await;
-    cluster.flotilla(0, &["backup", &other]).await;
-    cluster.flotilla(0, &["space", "set", "billing", "--access", "read-only", "--keys-max", "5"]).await;
-    let old = (Value::from("read-only"), Value::from(5));
-
-    let mut restoring = begin(&cluster, &backup).await;
-    restoring.signal("INT");
-    assert_eq!(restoring.exit_code().await, Some(130));
-    assert_eq!(billing(&cluster).await, old);
-
-    let mut restoring = begin(&cluster, &backup).await;
-    restoring.signal("STOP");
-    cluster.flotilla(0, &["space", "set", "billing", "--access", "closed"]).await;
-    restoring.signal("INT");
-    restoring.signal("CONT");
-    assert_eq!(restoring.exit_code().await, Some(130));
-    assert_eq!(billing(&cluster).await, ("closed".into(), Value::Null));
-    cluster.flotilla(0, &["space", "set", "billing", "--access", "read-only", "--keys-max", "5"]).await;
-
-    let mut restoring = begin(&cluster, &backup).await;
-    restoring.kill().await.expect("a child of ours can be killed");
-    assert_ne!(billing(&cluster).await, old);
-    cluster.cli().run(&["restore", &other, "--into-existing"]).await.expect(1, &["another backup"]);
-    assert_eq!(billing(&cluster).await, old);
-
-    cluster.flotilla(0, &["restore", &backup]).await;
-    assert_eq!(billing(&cluster).await, ("full".into(), 1_000.into()));
+    cluster.cli().run(&["restore", &backup, "--into-existing", "--yes"]).await.expect(1, &["upgrade finish"]);
+    assert!(!cluster.cli().text("space list").await.contains("flotilla-restore"));
 }
 
 /// A restore that is killed with all keys written has lifted no rule, and its schedule does not run. With `--paused`, that waits even
@@ -334,6 +292,7 @@ async fn a_killed_restore_lifts_no_rule_and_runs_no_schedule() {
         "kv put invoice 7 --space billing",
         "kv put receipt 8 --space billing",
         "space set billing --access read-only --keys-max 1",
+        "space create last --keys-max 1",
         &format!("schedule create clean-up --every 2s --url http://{hook}/"),
         &format!("backup create {backup}"),
     ] {
@@ -342,7 +301,9 @@ async fn a_killed_restore_lifts_no_rule_and_runs_no_schedule() {
     old.kill_all().await;
     let (new, barrier) = (Cluster::start(shape()).await, Arc::new(Barrier::new(2)));
     was_called.store(false, Ordering::Relaxed);
-    let node = waiting(&new.seeds()[0], "PUT /v1/spaces/billing", &barrier).await;
+    // A new cluster's space without rules gets the backup's at the end.
+    new.flotilla(0, "space create last").await;
+    let node = waiting(&new.seeds()[0], "PUT /v1/spaces/last", &barrier).await;
     let mut killed = Cli::new(&node).spawn(&["restore", &backup, "--paused"]);
     in_time(barrier.wait()).await;
     killed.kill().await.unwrap();
@@ -364,7 +325,13 @@ async fn a_killed_restore_lifts_no_rule_and_runs_no_schedule() {
     assert!(!was_called.load(Ordering::Relaxed));
     said(&cli, 0, "automation resume --all").await;
     until("the schedule runs", async || was_called.load(Ordering::Relaxed)).await;
-    assert!(said(&cli, 0, &format!("restore {backup} --into-existing")).await.contains("another cluster"));
+    cli.expect(0, "space set billing --access full --keys-max 9").await;
+    cli.expect(0, "kv put invoice 0 --space billing").await;
+    let again = format!("restore {backup} --into-existing");
+    assert!(said(&cli, 2, &again).await.contains("another cluster"));
+    assert_eq!(cli.text("kv get invoice --space billing").await.trim(), "0");
+    cli.expect(0, &format!("{again} --yes")).await;
+    assert_eq!(billing(&new).await, ("full".into(), 9.into()));
     assert_eq!(cli.json("automation list").await["pauses"], serde_json::json!([]));
 }
 
@@ -468,8 +435,7 @@ async fn restoring(
     common::task::spawn(run(["restore".to_owned(), backup.to_owned(), "--nodes".to_owned(), node]))
 }
 
-/// A suspended restore that another command has taken over fails, and does not overwrite clients' newer values; in an
-/// existing cluster, only its in-flight writes may.
+/// A suspended restore that another command has taken over fails, and does not overwrite clients' newer values.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_late_restore_overwrites_nothing() {
     let old = Cluster::start(one_node()).await;
@@ -481,7 +447,7 @@ async fn a_late_restore_overwrites_nothing() {
     assert!(client.batch(puts(vec![b'v'; 1_000])).await.iter().all(Result::is_ok));
     let backup = old.path("backup");
     old.flotilla(0, &["backup", &backup]).await;
-    for (option, overwritten_max) in [(None, 0), (Some("--into-existing"), 1_001)] {
+    for option in [None, Some("--into-existing")] {
         let new = Cluster::start(one_node()).await;
         let client = new.client().await;
         let words: Vec<&str> = ["restore", &backup].into_iter().chain(option).collect();
@@ -501,7 +467,7 @@ async fn a_late_restore_overwrites_nothing() {
         assert_ne!(late.exit_code().await, Some(0));
         let records = client.scan(Range::default()).collect(usize::MAX).await.expect("read");
         let overwritten = records.iter().filter(|record| record.value != "new").count();
-        assert!(overwritten <= overwritten_max, "{overwritten} of {}", records.len());
+        assert_eq!(overwritten, 0, "of {}", records.len());
     }
 }
 
@@ -540,13 +506,13 @@ async fn one_space_is_restored() {
         .cli()
         .run(&["restore", &changes, "--space", "biling"])
         .await
-        .expect(1, &["it has: default, billing"]);
+        .expect(3, &["the closest names are: billing"]);
     let restore = ["restore", &changes, "--space", "billing"];
-    cluster.cli().run(&restore).await.expect(1, &["the space billing holds keys"]);
+    cluster.cli().run(&restore).await.expect(1, &["holds data at --space billing"]);
 
     cluster.flotilla(0, &["space", "remove", "billing", "--yes"]).await;
     let barrier = Arc::new(Barrier::new(2));
-    let node = waiting(&cluster.seeds()[0], "PUT /v1/spaces/billing", &barrier).await;
+    let node = waiting(&cluster.seeds()[0], "DELETE /v1/spaces/", &barrier).await;
     let mut killed = Cli::new(&node).spawn(&restore);
     in_time(barrier.wait()).await;
     killed.kill().await.unwrap();

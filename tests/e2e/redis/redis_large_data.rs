@@ -196,7 +196,7 @@ async fn a_restore_replaces_whole_collections() {
         assert_ne!(&redis.call(read).await, before, "{change}");
     }
     assert_eq!(redis.call("SADD other a").await, ":1");
-    cluster.flotilla(0, &["restore", &backup, "--into-existing"]).await;
+    cluster.flotilla(0, &["restore", &backup, "--into-existing", "--yes"]).await;
     for ((.., read), before) in keys.iter().zip(&expected) {
         assert_eq!(&redis.call(read).await, before, "{read}");
     }

@@ -160,8 +160,8 @@ async fn files_are_backed_up_and_restored() {
     }
     to.get("/v1/files/photos/old").await.expect(404);
     await_chunks(&target, &[1], 7).await;
-    let refusal = target.flotilla(1, &["restore", &monday, "--into-existing"]).await.stderr;
-    assert!(refusal.contains("cannot be merged"), "{refusal}");
+    let preview = target.cli().text(&["restore", &monday, "--into-existing", "--dry-run"]).await;
+    assert!(preview.contains("create\tbucket photos\told"), "{preview}");
     target.flotilla(0, &["restore", &monday, "--into-existing", "--without-files"]).await;
     assert_eq!(restored.describe_topic("orders").await.expect("described").partitions[0].end_offset, 4);
     to.get("/v1/files/photos/old").await.expect(404);

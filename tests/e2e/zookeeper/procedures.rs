@@ -104,7 +104,7 @@ async fn a_revoked_client_loses_its_locks() {
     assert!(other.stat("/lock").await.is_none());
 }
 
-/// A restore ends every session, since its locks may be lost or back. Zxids go on above all earlier ones.
+/// A deleted and restored tree has no session of its predecessor. Zxids go on above all earlier ones.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_ends_the_sessions() {
     let (nodes, mut client) = ZooKeeperCluster::start_one().await;
@@ -113,7 +113,8 @@ async fn a_restore_ends_the_sessions() {
     let saved = client.succeed(get("/a", false)).await;
     cli.text(&format!("backup {backup}")).await;
     let lost = client.succeed(set("/a", "lost", 0)).await.stat().expect("a stat").mzxid;
-    cli.text(&format!("restore {backup} --space flotilla-trees --into-existing")).await;
+    cli.text("tree delete zookeeper --yes").await;
+    cli.text(&format!("restore {backup} --tree zookeeper")).await;
     assert!(in_time(client.call(&get("/a", false))).await.is_err());
     assert_eq!(
         ZooKeeperConnection::connect(nodes.address(1), &client.resumption(lost)).await.session.timeout_ms,

@@ -37,11 +37,6 @@ impl PauseClient {
         Ok(Self { admin, reason, keeps_all_paused, is_supported })
     }
 
-    /// The same pauses, changed through another `context`.
-    pub(crate) fn with_context(self, context: &Context) -> Self {
-        Self { admin: AdminClient::new(context, DEFAULT_TIMEOUT), ..self }
-    }
-
     /// Pauses the automations `names` for the procedure, and those among them that need `review` until an operator resumes them.
     pub(crate) async fn pause(
         &self,

@@ -47,6 +47,13 @@ impl RestoredRules {
         self.rules.remove(automation.name);
     }
 
+    /// Adds the rules of `other`.
+    pub(crate) fn extend(&mut self, other: &Self) {
+        for (name, rules) in &other.rules {
+            self.rules.entry(name).or_default().extend(rules.iter().cloned());
+        }
+    }
+
     /// The automations to pause.
     pub(crate) fn names(&self) -> BTreeSet<String> {
         self.rules.keys().copied().chain([BACKUP_PRUNING]).map(str::to_owned).collect_set()

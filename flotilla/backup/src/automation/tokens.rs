@@ -100,14 +100,6 @@ impl BackupTokens {
     }
 }
 
-/// Whether only a cluster at [`proto::FormatLevel::TOKEN_SCOPES`] can take this key of a backup.
-pub(crate) fn needs_scopes_level(space: &str, key: &[u8], value: &[u8]) -> bool {
-    let is_token = space == SPACE
-        && [TOKEN_KEY_PREFIX, INACTIVE].iter().any(|prefix| key.starts_with(prefix.as_bytes()));
-    space == access::APPLICATIONS_SPACE
-        || (is_token && from_json::<StoredToken>(value).is_some_and(|it| it.needs_level_5()))
-}
-
 /// Makes the inactive tokens valid, except those that replace retired ones.
 pub(crate) async fn activate_tokens(client: &Client) -> Result<(), Error> {
     let client = client.space(SPACE);
@@ -193,24 +185,6 @@ mod tests {
         serde_json::json!({"grant": {"role": "admin"}, "secrets": [secret], "created_ms": 0})
             .to_string()
             .into_bytes()
-    }
-
-    /// Applications, and scoped or edited tokens even if paused, are not for a cluster of level 4. Other tokens are.
-    #[test]
-    fn scopes_and_applications_need_their_level() {
-        for (fields, expected) in [("", false), (r#","scopes":["logs:send"]"#, true), (r#","edits":1"#, true)]
-        {
-            let record = format!(r#"{{"grant":{{"role":"read"}},"secrets":[],"created_ms":7{fields}}}"#);
-            for key in ["{tokens}/shop", "{tokens}inactive/shop"] {
-                assert_eq!(
-                    needs_scopes_level(SPACE, key.as_bytes(), record.as_bytes()),
-                    expected,
-                    "{record}"
-                );
-                assert!(!needs_scopes_level("default", key.as_bytes(), record.as_bytes()));
-            }
-        }
-        assert!(needs_scopes_level(access::APPLICATIONS_SPACE, b"key", b"{}"));
     }
 
     /// A restore warns the holder of a rotation's old secret, but not the holder of its new one.

@@ -56,8 +56,17 @@ impl BackupView {
         selectors: &SelectorSet,
         observer: &dyn Observer,
     ) -> Result<Self, Error> {
+        Self::from_chain(open_named_backup(folder, observer)?.lock_with_ancestors()?, selectors, observer)
+            .await
+    }
+
+    /// As [`open`](Self::open), for a chain that is locked already.
+    pub(crate) async fn from_chain(
+        chain: Vec<StoredBackup>,
+        selectors: &SelectorSet,
+        observer: &dyn Observer,
+    ) -> Result<Self, Error> {
         let filter = selectors.key_filter()?;
-        let chain = open_named_backup(folder, observer)?.lock_with_ancestors()?;
         verify_backups(&chain, false, observer).await?;
         let manifest = &chain[0].manifest;
         let damage = manifest.damage.as_ref().map(ToString::to_string);

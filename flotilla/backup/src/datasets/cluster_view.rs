@@ -76,7 +76,7 @@ impl ClusterView {
         space: &str,
         records: Vec<ViewRecord>,
     ) -> Result<Vec<ViewRecord>, client::Error> {
-        if self.level < FormatLevel::KEY_LIFETIMES || self.roles.find_owner(space).is_some() {
+        if self.roles.find_owner(space).is_some() {
             return Ok(records);
         }
         let keys = self.client.space(space);

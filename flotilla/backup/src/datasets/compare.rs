@@ -7,9 +7,7 @@ use crate::error::Error;
 use common::units::format_bytes;
 use futures_util::{TryStreamExt, stream};
 use serde::Serialize;
-use service_host::dataset::{
-    ChangeList, DataStream, DataView, DatasetKind, Expiry, Item, ItemChange, ItemClass,
-};
+use service_host::dataset::{ChangeList, DataStream, DataView, DatasetKind, Item, ItemChange, ItemClass};
 use std::cmp::Ordering;
 use std::fmt;
 use tokio::task::coop::consume_budget;
@@ -24,8 +22,6 @@ pub(crate) struct CompareOptions {
     pub(crate) expiry_shift_ms: i64,
     /// Whether what a kind's restore leaves alone counts as unchanged.
     pub(crate) is_restore: bool,
-    /// Whether a wanted item without a lease replaces one that has a holder, as in a bulk load.
-    pub(crate) overwrites_held: bool,
 }
 
 /// What turns the current view into the wanted one.
@@ -96,6 +92,11 @@ impl ChangeCounts {
     /// How many items are created, changed or deleted.
     pub fn changes(&self) -> u64 {
         self.created.items + self.changed.items + self.deleted.items
+    }
+
+    /// Whether anything that the current view has is changed or deleted.
+    pub(crate) fn overwrites_items(&self) -> bool {
+        self.changed.items + self.deleted.items > 0
     }
 
     /// Counts an item, and returns it if it changes.
@@ -227,9 +228,7 @@ async fn join_listings(
         let name = wanted.as_ref().map(new_name).or_else(|| current.as_ref().map(|item| item.name.clone()));
         let change = ItemChange { name: name.unwrap_or_default(), wanted, current };
         let is_repair = options.is_restore && change.is_repair(wanted_view, current_view).await?;
-        let is_forced = options.overwrites_held
-            && change.wanted.as_ref().is_some_and(|item| !matches!(item.expiry, Expiry::Lease(_)));
-        if options.is_restore && !is_forced && pair.kind.is_left_alone(&change) {
+        if options.is_restore && pair.kind.is_left_alone(&change) {
             change.current.iter().for_each(|item| counts.unchanged.add_item(item));
         } else if let Some(item) =
             change.wanted.as_ref().or(change.current.as_ref().filter(|_| options.deletes))

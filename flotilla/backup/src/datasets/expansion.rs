@@ -1,7 +1,7 @@
 //! Turns selectors into the datasets that they mean, and refuses those that select nothing.
 
 use super::backup_view::BackupView;
-use super::kinds::{BUCKET, REDIS_DATABASE, TOPIC, dataset_kinds, find_kind, find_kind_of};
+use super::kinds::{BUCKET, REDIS_DATABASE, SPACE, TOPIC, dataset_kinds, find_kind, find_kind_of};
 use super::ownership::{ApplicationRecords, name_in_application};
 use super::selector::{Selector, SelectorSet, whole_dataset};
 use crate::error::Error;
@@ -14,9 +14,13 @@ use service_host::dataset::{DataView, DatasetKind, ItemFilter, Selection};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::rc::Rc;
+use tree_restore::TreeDatasetKind;
 
 /// How many names a refusal suggests.
 const HINTS_MAX: usize = 5;
+
+/// The bytes that commonly end a part of a key. In a path, only the first does.
+const SEPARATORS: &[u8] = b"/:.-_|";
 
 /// A selection in the wanted view, and its place in the current one. It is displayed as the destination's kind and name.
 #[derive(Clone)]
@@ -51,6 +55,27 @@ impl DatasetPair {
         match &mut self.destination.items {
             ItemFilter::All => name.clone_into(&mut self.destination.dataset),
             ItemFilter::Prefix(bytes) | ItemFilter::Exact(bytes) => *bytes = name.into(),
+        }
+    }
+
+    /// Refuses a new name that would run the parts of names together, or whose destination includes the source.
+    fn check_new_name(&self) -> Result<(), String> {
+        let from = self.source.items.prefix();
+        let to = self.destination.items.prefix();
+        let [source, name] = [from, to].map(escape_line);
+        let separators = if self.kind.name() == BUCKET { &SEPARATORS[..1] } else { SEPARATORS };
+        let is_folder = |prefix: &[u8]| prefix.last().is_some_and(|last| separators.contains(last));
+        match self.source.items {
+            ItemFilter::Exact(_) if to.ends_with(b"/") && !from.ends_with(b"/") => {
+                Err(format!("--as {name} is a folder, but {source} is one item: give its whole new name"))
+            }
+            ItemFilter::Prefix(_) if is_folder(from) != is_folder(to) => Err(format!(
+                "--as {name} would take the place of {source} in each name: either both must end with a separator such as /, or neither"
+            )),
+            ItemFilter::Prefix(_) if from != to && from.starts_with(to) => {
+                Err(format!("--as {name} includes {source} itself: choose a prefix beside it"))
+            }
+            ItemFilter::All | ItemFilter::Prefix(_) | ItemFilter::Exact(_) => Ok(()),
         }
     }
 }
@@ -158,7 +183,7 @@ impl RestoreExpander<'_> {
             let kind = find_kind(&self.kinds, REDIS_DATABASE)?.clone();
             pairs.push(DatasetPair { kind, source: whole_dataset(old), destination: whole_dataset(new) });
         }
-        Ok(self.spare_omitted_files(pairs))
+        self.spare_omitted_files(pairs).await
     }
 
     async fn expand_dataset(
@@ -171,6 +196,7 @@ impl RestoreExpander<'_> {
             DatasetPair::in_place(find_kind_of(&self.kinds, kind, &selection.dataset)?, selection.clone());
         if let Some(name) = new_name {
             pair.rename_destination(name);
+            pair.check_new_name().map_err(Error::Invalid)?;
         }
         match self.describe_new_owner(&pair).await? {
             Some(why) => {
@@ -195,7 +221,7 @@ impl RestoreExpander<'_> {
             }
         }
         pairs.extend(self.pair_databases(name, new_name).await?);
-        Ok(self.spare_omitted_files(pairs))
+        self.spare_omitted_files(pairs).await
     }
 
     /// The database that the application had goes to the one that it has, whatever their numbers.
@@ -237,16 +263,26 @@ impl RestoreExpander<'_> {
             .map(|(before, after)| format!("{pair} has passed from the application {before} to {after}")))
     }
 
-    /// A backup that may have left them out is no reason to delete any.
-    fn spare_omitted_files(&self, mut pairs: Vec<DatasetPair>) -> Vec<DatasetPair> {
-        let count = pairs.len();
-        if !self.covers_files {
-            pairs.retain(|pair| !pair.has_blobs());
+    /// A backup that may have left them out is no reason to change any. It may still bring a topic that the cluster lacks: those of
+    /// level 2 have only a setting, and their messages in pub/sub's space.
+    async fn spare_omitted_files(&self, pairs: Vec<DatasetPair>) -> Result<Vec<DatasetPair>, Error> {
+        if self.covers_files {
+            return Ok(pairs);
         }
-        if pairs.len() < count {
+        let count = pairs.len();
+        let mut kept = Vec::new();
+        for pair in pairs {
+            if !pair.has_blobs()
+                || (has_source_items(&pair, self.wanted).await?
+                    && pair.kind.list_items(self.current, &pair.destination).try_next().await?.is_none())
+            {
+                kept.push(pair);
+            }
+        }
+        if kept.len() < count {
             self.observer.warn("the backup includes no files or topics, so the cluster's stay as they are");
         }
-        pairs
+        Ok(kept)
     }
 }
 
@@ -311,6 +347,12 @@ async fn suggest_names(
         selector;
     let mut ranked = BTreeSet::new();
     for view in views {
+        // The space of etcd's or ZooKeeper's service has none of their keys.
+        if matches!(selector, Selector::Dataset { kind: SPACE, .. })
+            && TreeDatasetKind.list_datasets(*view).await?.contains(name)
+        {
+            return Ok(format!("; select the tree of that name with --tree {}", escape_line(name)));
+        }
         let names = match selector {
             Selector::Dataset { kind, .. } => find_kind(kinds, kind)?.list_datasets(*view).await?,
             Selector::Application(_) => ApplicationRecords::read(*view).await?.names(),

@@ -10,6 +10,7 @@ use service_host::CLOCK_SPACE;
 use service_host::dataset::{DatasetKind, ItemFilter, Selection};
 use std::fmt;
 use std::rc::Rc;
+use trees::layout::TreeRoot;
 
 /// One selected part of the data. It is displayed as its flags.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,6 +90,8 @@ pub(super) struct KeyFilter {
 impl KeyFilter {
     pub(super) fn needs_key(&self, space: &str, key: &[u8]) -> bool {
         [CLOCK_SPACE, APPLICATIONS_SPACE].contains(&space)
+            // A refusal suggests the names of trees.
+            || (space == trees::SPACE && TreeRoot::parse(key).is_some())
             || self.readers.iter().any(|(kind, selection)| kind.needs_key(selection.as_ref(), space, key))
     }
 }

@@ -1,15 +1,14 @@
 //! The dataset kind `space`: plain keys, and one item for the space's rules.
 //!
-//! It lists any space, but restores only those that no other kind owns. The restore itself sets rules and raises sequences, because
-//! neither is a key.
+//! It lists any space, but restores only those that no other kind owns. The restore itself creates spaces and raises sequences,
+//! because neither is a key. A space that exists keeps its rules.
 
 use super::space_roles::{SpaceRole, SpaceRoles};
 use super::space_writer::SpaceWriter;
-use crate::kinds::new_restore_plans;
 use crate::node_keys::NodeKeyFilter;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use proto::{Code, DEFAULT_SPACE, Error, is_space_name};
+use proto::{Code, DEFAULT_SPACE, Error};
 use service_host::dataset::{
     DataFuture, DataStream, DataView, DatasetKind, DatasetRestore, DatasetWriter, Expiry, Item, ItemChange,
     ItemClass, ItemFilter, PlainSpace, Selection, ViewRecord,
@@ -31,30 +30,17 @@ impl SpaceKind {
         Self { roles: SpaceRoles::new(others), node_keys: NodeKeyFilter::new() }
     }
 
-    /// For a user's space it also stands for the space itself. Other spaces are never deleted.
+    /// It also stands for the space itself, which a restore creates or deletes. Only users' spaces come and go.
     fn rules_item(&self, view: &dyn DataView, space: &String) -> Option<Item> {
         let summary = view.describe_space_rules(space);
         let is_users = matches!(self.roles.role_of(space), SpaceRole::User) && space != DEFAULT_SPACE;
-        (!summary.is_empty() || (is_users && view.space_names().contains(space))).then(|| Item {
+        (is_users && view.space_names().contains(space)).then(|| Item {
             class: ItemClass::Metadata,
             name: b"rules".to_vec(),
             digest: Sha256::digest(&summary).into(),
             summary,
             ..Item::default()
         })
-    }
-
-    fn require_plain(&self, space: &str) -> Result<(), Error> {
-        Err(refusal(match self.roles.role_of(space) {
-            _ if !is_space_name(space) => format!("no space can have this name: {space}"),
-            SpaceRole::Datasets(kind) => {
-                format!("the keys of the space {space} depend on each other: select its data with --{kind}")
-            }
-            SpaceRole::Kept => {
-                format!("the space {space} belongs to the running cluster, and stays as it is")
-            }
-            SpaceRole::User | SpaceRole::Service(_) => return Ok(()),
-        }))
     }
 }
 
@@ -117,8 +103,11 @@ impl DatasetKind for SpaceKind {
         }))
     }
 
-    /// A live holder keeps its key. A key that had a holder in the backup only fills a gap, and only if it will expire.
+    /// A space keeps its rules, and a live holder its key. A key that had a holder in the backup only fills a gap, and only if it will expire.
     fn is_left_alone(&self, change: &ItemChange) -> bool {
+        if change.current.as_ref().is_some_and(|item| item.class == ItemClass::Metadata) {
+            return change.wanted.is_some();
+        }
         let [wanted, current] =
             [&change.wanted, &change.current].map(|item| item.as_ref().map(|item| item.expiry));
         matches!(
@@ -129,14 +118,8 @@ impl DatasetKind for SpaceKind {
 
     fn check_restore<'a>(&'a self, restore: &'a DatasetRestore<'a>) -> DataFuture<'a, Vec<String>> {
         Box::pin(async move {
-            let space = &restore.destination.dataset;
-            self.require_plain(&restore.source.dataset)?;
-            self.require_plain(space)?;
-            let is_whole = restore.replaces && restore.destination.items == ItemFilter::All;
-            if !is_whole && new_restore_plans().iter().any(|plan| plan.covers(space)) {
-                return Err(refusal(format!(
-                    "the keys of the space {space} depend on each other: restore all of it, with --replace"
-                )));
+            for selection in [restore.source, restore.destination] {
+                self.roles.require_plain(&selection.dataset).map_err(refusal)?;
             }
             check_sizes(restore).await.map(|()| Vec::new())
         })

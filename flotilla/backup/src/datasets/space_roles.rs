@@ -1,6 +1,7 @@
 //! Whose each space is, and so whether it can be put back key by key. All of it follows from the services' declarations.
 
 use kvserver::service::{AccessJson, SpaceJson};
+use proto::is_space_name;
 use service_catalog::{all_data_kinds, all_services, missing_feature};
 use service_host::dataset::{DatasetKind, PlainSpace};
 use std::rc::Rc;
@@ -37,6 +38,20 @@ impl SpaceRoles {
     /// The name of the kind whose datasets `space` holds.
     pub(crate) fn find_owner(&self, space: &str) -> Option<&'static str> {
         self.kinds.iter().find(|kind| kind.owns_space(space)).map(|kind| kind.name())
+    }
+
+    /// Says why a restore cannot write `space` key by key.
+    pub(crate) fn require_plain(&self, space: &str) -> Result<(), String> {
+        match self.role_of(space) {
+            _ if !is_space_name(space) => Err(format!("no space can have this name: {space}")),
+            SpaceRole::Datasets(kind) => {
+                Err(format!("the space {space} only stores other datasets: select them with --{kind}"))
+            }
+            SpaceRole::Kept => {
+                Err(format!("the space {space} belongs to the running cluster, and stays as it is"))
+            }
+            SpaceRole::User | SpaceRole::Service(_) => Ok(()),
+        }
     }
 
     pub(crate) fn role_of(&self, space: &str) -> SpaceRole {

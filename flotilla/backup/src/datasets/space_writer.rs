@@ -1,18 +1,18 @@
 //! Applies the changes of one space in fenced transactions, so that a superseded run writes nothing.
 //!
-//! Clients go on meanwhile. Their plain writes may be overwritten, but a lock that one has taken since the comparison must stay. So
-//! each attempt looks at its keys again, and writes them only if they have not changed since.
+//! Clients go on meanwhile, and what they have written since the comparison must stay. So each attempt reads its keys again, and
+//! writes only those that are as the comparison saw them, on condition that they stay so. It reports the others at the end.
 
-use crate::kinds::new_restore_plans;
 use client::{Client, Transaction, Value, WritePrecondition};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use operations::KeyLifetime;
 use proto::{Code, Error, IntoError};
-use service_host::RestorePlan;
 use service_host::dataset::{
-    DataStream, DatasetRestore, DatasetWriter, Expiry, ItemChange, ItemClass, PlainSpace, ViewRecord,
+    DataStream, DatasetRestore, DatasetWriter, Expiry, Item, ItemChange, ItemClass, PlainSpace, ViewRecord,
 };
+use sha2::{Digest, Sha256};
+use std::cell::{Cell, OnceCell};
 use std::time::Duration;
 
 /// The limits of one transaction, which one key may exceed. A key takes two of its 1,024 conditions and actions.
@@ -22,11 +22,8 @@ const BATCH_BYTES_MAX: usize = 512 << 10;
 /// They share the lock on the fence, and have no key in common.
 const CONCURRENT_BATCHES_MAX: usize = 8;
 
-/// How often a single key is tried while clients change it. A larger batch is halved instead.
+/// How often a single key is tried while clients write its value again. A larger batch is halved instead.
 const CONFLICTS_MAX: u32 = 20;
-
-/// A key that has changed this often, and had no lease each time, is overwritten. Otherwise a busy counter could never be restored.
-const HOT_KEY_CONFLICTS: u32 = 5;
 
 /// See the module.
 pub(super) struct SpaceWriter<'a> {
@@ -34,8 +31,20 @@ pub(super) struct SpaceWriter<'a> {
     writer: &'a dyn DatasetWriter,
     keys: Client,
     plain: Option<PlainSpace>,
-    plans: Vec<Box<dyn RestorePlan>>,
     numbered_prefix: Option<&'static str>,
+    /// How many keys clients have changed since the comparison, and the first of them.
+    outdated_count: Cell<u64>,
+    first_outdated: OnceCell<Vec<u8>>,
+}
+
+/// What an attempt does with a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum KeyAction {
+    Write(WritePrecondition),
+    /// It is as the backup has it, or belongs to its holder.
+    Skip,
+    /// A client has changed it since the comparison.
+    Outdated,
 }
 
 struct PendingKeyWrite {
@@ -63,11 +72,13 @@ impl<'a> SpaceWriter<'a> {
             writer,
             keys: writer.target().client.space(space),
             plain,
-            plans: new_restore_plans().into_iter().filter(|plan| plan.covers(space)).collect(),
             numbered_prefix: service.and_then(|service| service.version_numbered_prefix()),
+            outdated_count: Cell::new(0),
+            first_outdated: OnceCell::new(),
         }
     }
 
+    /// Fails with [`Code::Contended`] if it has left out keys that clients have changed.
     pub(super) async fn apply_changes(&self) -> Result<(), Error> {
         // Batches that all write the same markers would conflict.
         let has_markers = self.plain.is_some_and(|plain| !plain.change_markers.is_empty());
@@ -78,7 +89,14 @@ impl<'a> SpaceWriter<'a> {
             Ok::<_, Error>((!batch.is_empty()).then_some((batch, (changes, overflow))))
         });
         batches.try_for_each_concurrent(concurrency, |batch| self.write_batch(batch)).await?;
-        self.raise_versions().await
+        self.raise_versions().await?;
+        let Some(first) = self.first_outdated.get() else { return Ok(()) };
+        let count = self.outdated_count.get();
+        let why = format!(
+            "{count} keys that clients have changed since the plan stay, such as {}",
+            first.escape_ascii()
+        );
+        Err(Error::new(Code::Contended, why))
     }
 
     /// Empty at the end. `overflow` carries the write that did not fit to the next batch.
@@ -109,27 +127,15 @@ impl<'a> SpaceWriter<'a> {
 
     async fn read_wanted(&self, change: &ItemChange) -> Result<Option<ViewRecord>, Error> {
         let Some(item) = &change.wanted else { return Ok(None) };
-        let (space, key) = (&self.restore.destination.dataset, item.name.escape_ascii());
         let found = self.restore.backup.get(&self.restore.source.dataset, &item.name).await?;
-        let mut record = found.ok_or_else(|| {
-            Error::new(Code::Internal, format!("the backup lists a key that it lacks: {key}"))
-        })?;
-        for plan in &self.plans {
-            let mut value = record.value.to_vec();
-            match plan.shift_times(space, &change.name, &mut value, &self.writer.target().gap) {
-                Ok(()) => record.value = value.into(),
-                Err(error) => self.writer.warn(&format!(
-                    "an unreadable key is restored as it is space={space:?} key={key} error={error}"
-                )),
-            }
-        }
-        Ok(Some(record))
+        let missing = || format!("the backup lists a key that it lacks: {}", item.name.escape_ascii());
+        found.map(Some).ok_or_else(|| Error::new(Code::Internal, missing()))
     }
 
     async fn write_batch(&self, batch: Vec<PendingKeyWrite>) -> Result<(), Error> {
         let mut pending = vec![(&batch[..], 0)];
         while let Some((writes, conflicts)) = pending.pop() {
-            if self.try_write(writes, conflicts).await? {
+            if self.try_write(writes).await? {
                 continue;
             }
             match writes {
@@ -142,43 +148,55 @@ impl<'a> SpaceWriter<'a> {
         Ok(())
     }
 
-    /// Returns false if a client has changed one of the keys meanwhile.
-    async fn try_write(&self, writes: &[PendingKeyWrite], conflicts: u32) -> Result<bool, Error> {
-        let conditions = try_join_all(writes.iter().map(|write| self.read_condition(write, conflicts))).await;
+    /// Returns false if one of the keys was written between the read and the commit.
+    async fn try_write(&self, writes: &[PendingKeyWrite]) -> Result<bool, Error> {
+        let actions = try_join_all(writes.iter().map(|write| self.choose_action(&write.change))).await;
         let markers = self.plain.iter().flat_map(|plain| plain.change_markers);
         let mut transaction = markers.fold(self.keys.transaction(), |all, marker| all.put(marker, ""));
-        for (write, condition) in writes.iter().zip(conditions.map_err(IntoError::into_error)?) {
-            transaction = match condition {
-                None => transaction,
-                Some(WritePrecondition::Any) => self.add_write(transaction, write),
-                Some(condition) => self.add_write(transaction.when(&write.change.name, condition), write),
-            };
+        let mut outdated = Vec::new();
+        for (write, action) in writes.iter().zip(actions.map_err(IntoError::into_error)?) {
+            match action {
+                KeyAction::Write(condition) => {
+                    transaction = self.add_write(transaction.when(&write.change.name, condition), write);
+                }
+                KeyAction::Skip => {}
+                KeyAction::Outdated => outdated.push(&write.change.name),
+            }
         }
-        self.commit(transaction).await
+        let held = self.commit(transaction).await?;
+        if held && let Some(&first) = outdated.first() {
+            self.first_outdated.get_or_init(|| first.clone());
+            self.outdated_count.set(self.outdated_count.get() + outdated.len() as u64);
+        }
+        Ok(held)
     }
 
-    /// The condition for writing the key; `None` if it is left to its holder.
-    async fn read_condition(
-        &self,
-        write: &PendingKeyWrite,
-        conflicts: u32,
-    ) -> Result<Option<WritePrecondition>, client::Error> {
-        let key = &write.change.name;
-        let had_holder =
-            write.record.as_ref().is_some_and(|record| matches!(record.expiry, Expiry::Lease(_)));
-        let is_held = self.plain.and_then(|plain| plain.is_held);
+    async fn choose_action(&self, change: &ItemChange) -> Result<KeyAction, client::Error> {
+        let ItemChange { name: key, wanted, current: seen } = change;
         // The revision is read first, so that a lease which the second read misses fails the condition.
-        let unchanged = match self.keys.get(key).await? {
-            None => return Ok(write.record.is_some().then_some(WritePrecondition::Absent)),
-            Some(found) if had_holder || is_held.is_some_and(|is_held| is_held(key, &found.bytes)) => {
-                return Ok(None);
-            }
-            Some(found) => Value::unchanged(Some(&found)),
+        let Some(found) = self.keys.get(key).await? else {
+            return Ok(match (wanted, seen) {
+                (None, _) => KeyAction::Skip,
+                // A key that expires needs no client to go.
+                (Some(_), Some(seen)) if seen.expiry == Expiry::Never => KeyAction::Outdated,
+                (Some(_), _) => KeyAction::Write(WritePrecondition::Absent),
+            });
         };
-        Ok(match self.keys.key_lifetime(key).await? {
-            Some(KeyLifetime::Leased) => None,
-            Some(_) if is_held.is_none() && conflicts >= HOT_KEY_CONFLICTS => Some(WritePrecondition::Any),
-            _ => Some(unchanged),
+        let had_holder = wanted.as_ref().is_some_and(|item| matches!(item.expiry, Expiry::Lease(_)));
+        let is_held =
+            self.plain.and_then(|plain| plain.is_held).is_some_and(|is_held| is_held(key, &found.bytes));
+        if had_holder || is_held || matches!(self.keys.key_lifetime(key).await?, Some(KeyLifetime::Leased)) {
+            return Ok(KeyAction::Skip);
+        }
+        let digest: [u8; 32] = Sha256::digest(&found.bytes).into();
+        let has_digest = |item: &Option<Item>| item.as_ref().is_some_and(|item| item.digest == digest);
+        Ok(if has_digest(seen) {
+            KeyAction::Write(Value::unchanged(Some(&found)))
+        } else if has_digest(wanted) {
+            // An attempt whose reply was lost has written it.
+            KeyAction::Skip
+        } else {
+            KeyAction::Outdated
         })
     }
 
@@ -228,10 +246,7 @@ impl<'a> SpaceWriter<'a> {
 }
 
 fn contention_error(write: &PendingKeyWrite) -> Error {
-    Error::new(
-        Code::Unavailable,
-        format!("clients keep changing the key {}", write.change.name.escape_ascii()),
-    )
+    Error::new(Code::Contended, format!("clients keep changing the key {}", write.change.name.escape_ascii()))
 }
 
 #[cfg(test)]
@@ -242,9 +257,9 @@ mod tests {
     use service_host::RestoreGap;
     use service_host::dataset::{ItemFilter, Selection};
 
-    /// A key that gains a lease between the read and the commit stays with its holder.
+    /// A key that a client has changed since the comparison stays, and so does one that gains a lease before the commit.
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_new_lease_fails_the_condition() {
+    async fn later_writes_stay() {
         let service = service_catalog::all_services().into_iter().find(|it| it.name() == "etcd").unwrap();
         let node = EmbeddedNode::start(service, EmbeddedNodeOptions::default()).await;
         let (client, view, changes) =
@@ -262,18 +277,18 @@ mod tests {
         };
         let target = RecordingWriter::new(&client, RestoreGap::default());
         let writer = SpaceWriter::new(&restore, &target, None);
-        let change = ItemChange { name: b"k".to_vec(), wanted: None, current: None };
-        let write = PendingKeyWrite { change, record: None };
+        let seen = Item { digest: Sha256::digest("plain").into(), ..Item::default() };
+        let change = ItemChange { name: b"k".to_vec(), wanted: None, current: Some(seen) };
+        client.put("k", "later").await.unwrap();
+        assert_eq!(writer.choose_action(&change).await.unwrap(), KeyAction::Outdated);
         client.put("k", "plain").await.unwrap();
-        let condition = writer.read_condition(&write, 0).await.unwrap().unwrap();
-        assert_eq!(
-            writer.read_condition(&write, HOT_KEY_CONFLICTS).await.unwrap(),
-            Some(WritePrecondition::Any)
-        );
+        let KeyAction::Write(condition) = writer.choose_action(&change).await.unwrap() else {
+            panic!("the key is as the comparison saw it");
+        };
 
         let lease = client.lease_near("k", Duration::from_secs(60)).await.unwrap();
         client.transaction().put_leased("k", "held", lease.id()).commit().await.unwrap();
         assert!(!client.transaction().when("k", condition).delete("k").commit().await.unwrap().held);
-        assert_eq!(writer.read_condition(&write, HOT_KEY_CONFLICTS).await.unwrap(), None);
+        assert_eq!(writer.choose_action(&change).await.unwrap(), KeyAction::Skip);
     }
 }

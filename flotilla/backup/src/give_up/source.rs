@@ -45,7 +45,7 @@ impl ShardSource {
         groups: &[&LostShards],
     ) -> Result<Self, Error> {
         let spaces = fetch_latest_spaces(client, context).await?;
-        check_features(&Vec::from_iter(&spaces))?;
+        check_features(&spaces)?;
         let Some(folder) = folder else { return Ok(Self { chain: Vec::new(), spaces }) };
         let chain = StoredBackup::open_backup(folder)?.lock_with_ancestors()?;
         let manifest = &chain[0].manifest;

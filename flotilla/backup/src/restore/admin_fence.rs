@@ -15,6 +15,15 @@ use std::time::Duration;
 /// How often a change is tried while others, such as the balancer, change the map.
 const ATTEMPTS_MAX: u32 = 100;
 
+/// A run that owns the checkpoint, and so may write.
+#[derive(Clone)]
+pub(super) struct ActiveRestore {
+    /// Its changes of the controller's map fail once another run has taken over.
+    pub(super) fenced: Context,
+    pub(super) client: Client,
+    pub(super) run: RestoreOwnershipClaim,
+}
+
 /// A context whose changes fail once `run` has lost the restore.
 pub(super) fn fence_admin_calls(context: &Context, run: &RestoreOwnershipClaim) -> Context {
     let connector = FencedConnector { inner: context.connector.clone(), run: run.clone() };
@@ -44,7 +53,7 @@ impl FencedConnector {
         Err(Error::Failed("the cluster's map keeps changing: run the same command to resume".to_owned()))
     }
 
-    /// It only reads, because lifted rules must also return in a cluster that refuses writes.
+    /// It only reads, so that it also works in a cluster that refuses writes.
     async fn require_ownership(&self) -> Result<(), Error> {
         match self.run.still_owns_restore().await {
             Ok(true) => Ok(()),

@@ -1,17 +1,19 @@
-//! A restore's progress, and the rules to reinstate if it is interrupted. Stored in the cluster, so that any machine can
-//! resume.
+//! What a restore has set out to do, and its progress. Stored in the cluster, so that any machine can resume.
 //!
 //! Fences concurrent commands, as after a machine slept mid-restore: only the latest to take over may change the checkpoint.
 
+use super::selection::LoadScope;
 use super::shortage::retry_while_full;
+use crate::cluster::connector::Context;
+use crate::cluster::space_list::fetch_latest_spaces;
 use crate::error::Error;
+use crate::kinds::find_space_id;
 use crate::random_id::random_u64;
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 use client::{Client, Code, Range, Transaction, TransactionCommitResult, Value, WritePrecondition};
 use futures_util::future::try_join_all;
 use key_files::backup_entry::EntrySortKey;
-use kvserver::service::SpaceJson;
 use serde::{Deserialize, Serialize};
 pub(super) use service_host::RESTORE_SPACE as SPACE;
 use service_host::{RestoreGap, RestorePlan, RestoreStage, RestoreTarget};
@@ -29,17 +31,14 @@ const RUN: &str = "run";
 /// The prefix of the [fences](RestoreOwnershipClaim::create_fence).
 const FENCE_PREFIX: &str = "fence/";
 
-/// The key of [`PreRestoreState`], as JSON.
-const BEFORE: &str = "before";
+/// The key of [`RestoreIntent`], as JSON. Releases before level 6 have other fields there, so neither resumes the other's restore.
+const INTENT: &str = "before";
 
-/// The key of [`PreRestoreState::command`] as plain text, to which `flotilla doctor` refers.
+/// The key of [`RestoreIntent::command`] as plain text, to which `flotilla doctor` refers.
 const COMMAND: &str = "command";
 
-/// Present unless the restore is a bulk load. Pub/sub reads it, and then goes on creating topics.
-const COMPARED: &str = "compared";
-
-/// Earlier releases count chunks under this key, and in another order.
-const EARLIER_CHUNK_COUNT: &str = "chunks";
+/// Present unless the whole backup is loaded. Pub/sub reads it, and then goes on creating topics.
+const PARTIAL: &str = "compared";
 
 /// The limits of one transaction of keys, which one key may exceed. Each key takes up to four of its 1,024 conditions and actions.
 const BATCH_KEYS_MAX: usize = 250;
@@ -86,32 +85,31 @@ pub(super) struct CountedWriter<'a> {
 
 /// A restore's progress.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub(super) struct RestoreCheckpoint {
-    /// The backup's id, then a space and the options that select its spaces, if any.
+pub(super) struct RestoreProgress {
+    /// The backup's id, then a space and the options, if any.
     backup: String,
     /// Everything up to here is restored.
     place: Option<EntrySortKey>,
 }
 
-/// The cluster's state before the restore.
+/// What the first run has decided. A resumed run finds other data in the cluster, and so could not tell.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct PreRestoreState {
-    /// Whether the cluster was new. False if unknown, so that its tokens are left alone.
-    pub(super) is_new: bool,
-    /// Spaces whose rules are lifted for the restore, with the rules to reinstate if it is interrupted.
-    pub(super) spaces: Vec<SpaceJson>,
-    /// The automations whose restored rules could delete data that the cluster had.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub(super) review: BTreeSet<String>,
-    /// The automations that a restore of parts pauses. A resumed run finds fewer changes, and so could not tell.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+pub(super) struct RestoreIntent {
+    pub(super) load: LoadScope,
+    /// The automations that wait for the restore.
     pub(super) paused: BTreeSet<String>,
     /// `--at` as it was typed. The same words mean the same backup until the restore ends.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) at: Option<String>,
-    /// The command that resumes the restore; empty if an earlier release began it.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
+    /// The command that resumes the restore.
     pub(super) command: String,
+}
+
+/// The checkpoint of an unfinished restore.
+pub(super) struct StoredRestore {
+    pub(super) progress: RestoreProgress,
+    pub(super) intent: RestoreIntent,
+    /// The claim of the last run, from which this one can take over.
+    pub(super) run: RestoreOwnershipClaim,
 }
 
 /// One command's claim to run the restore.
@@ -119,7 +117,9 @@ pub(super) struct PreRestoreState {
 pub(super) struct RestoreOwnershipClaim {
     /// A client for the checkpoint's space.
     client: Client,
-    /// `None` if no command has taken over yet, or only one of an earlier build.
+    /// The id of that space. A later restore's has another.
+    pub(super) space_id: u32,
+    /// `None` if no command has taken over yet.
     number: Option<Bytes>,
 }
 
@@ -140,45 +140,31 @@ pub(super) struct PutGuard<'a> {
     pub(super) plan: &'a dyn RestorePlan,
 }
 
-/// The state of an unfinished restore; `None` if there is none.
+/// `None` if no restore is unfinished.
 pub(super) async fn read_checkpoint(
     client: &Client,
-    spaces: &[SpaceJson],
-) -> Result<Option<(RestoreCheckpoint, PreRestoreState, RestoreOwnershipClaim)>, Error> {
-    if spaces.iter().all(|space| space.name != SPACE) {
-        return Ok(None);
+    context: &Context,
+) -> Result<Option<StoredRestore>, Error> {
+    match find_space_id(&fetch_latest_spaces(client, context).await?, SPACE) {
+        Some(space_id) => StoredRestore::read(client, space_id).await,
+        None => Ok(None),
     }
-    let client = client.space(SPACE);
-    // Read first, so that taking over fails if another run intervenes.
-    let number = client.get(RUN).await?.map(|number| number.bytes);
-    let Some(note) = client.get(KEY).await? else { return Ok(None) };
-    let note = proto::decode(&note.bytes).map_err(|error| unreadable_checkpoint_error(&error))?;
-    if client.get(EARLIER_CHUNK_COUNT).await?.is_some() {
-        return Err(Error::Failed(format!(
-            "an earlier release began to restore files here: resume with that release, or abandon the restore with `flotilla \
-             space delete {SPACE}`"
-        )));
-    }
-    let before = match client.get(BEFORE).await? {
-        Some(before) => {
-            serde_json::from_slice(&before.bytes).map_err(|error| unreadable_checkpoint_error(&error))?
-        }
-        // An earlier build began it.
-        None => PreRestoreState::default(),
-    };
-    Ok(Some((note, before, RestoreOwnershipClaim { client, number })))
 }
 
 /// Records the start of a restore of `backup`; returns false if one has begun already.
 pub(super) async fn try_create_checkpoint(
     client: &Client,
     backup: &str,
-    before: &PreRestoreState,
+    intent: &RestoreIntent,
 ) -> Result<bool, Error> {
-    let note = RestoreCheckpoint { backup: backup.to_owned(), place: None };
+    let note = RestoreProgress { backup: backup.to_owned(), place: None };
     let begun = client.space(SPACE).transaction().when(KEY, WritePrecondition::Absent);
-    let begun = begun.put(COMMAND, before.command.as_bytes());
-    let begun = begun.put(BEFORE, before.to_json()).put(KEY, proto::encode(&note)).commit().await?;
+    let begun = begun.put(COMMAND, intent.command.as_bytes());
+    let begun = begun
+        .put(INTENT, serde_json::json!(intent).to_string())
+        .put(KEY, proto::encode(&note))
+        .commit()
+        .await?;
     Ok(begun.held)
 }
 
@@ -201,12 +187,10 @@ impl RestoreOwnershipClaim {
         RestoreTarget::new(client.clone(), gap, move |transaction| run.fence(transaction))
     }
 
-    /// Deletes the keys with `prefix` in the space of `keys`.
-    ///
-    /// # Errors
-    /// If the cluster fails, or another run has taken over.
-    pub(super) async fn delete_prefix(&self, keys: &Client, prefix: Vec<u8>) -> Result<(), Error> {
-        let mut pages = keys.scan(Range { page_records: DELETED_KEYS_MAX, ..Range::prefix(prefix) });
+    /// Deletes the fences of earlier runs.
+    async fn delete_fences(&self) -> Result<(), Error> {
+        let keys = &self.client;
+        let mut pages = keys.scan(Range { page_records: DELETED_KEYS_MAX, ..Range::prefix(FENCE_PREFIX) });
         while let Some(page) = pages.next_page().await? {
             let removal =
                 page.records.iter().fold(keys.transaction(), |removal, record| removal.delete(&record.key));
@@ -223,7 +207,7 @@ impl RestoreOwnershipClaim {
         let number = Bytes::from(format!("{:016x}", random_u64()));
         check_not_superseded(self.fenced_transaction().put(RUN, &number).commit().await)?;
         match self.number.replace(number) {
-            Some(_) => self.delete_prefix(&self.client, FENCE_PREFIX.into()).await,
+            Some(_) => self.delete_fences().await,
             None => Ok(()),
         }
     }
@@ -247,8 +231,8 @@ impl RestoreOwnershipClaim {
     }
 
     /// Tells the services that this restore leaves no topic half written.
-    pub(super) async fn mark_as_compared(&self) -> Result<(), Error> {
-        self.fenced_put(COMPARED, b"").await
+    pub(super) async fn mark_as_partial(&self) -> Result<(), Error> {
+        self.fenced_put(PARTIAL, b"").await
     }
 
     /// `None` if the count was never saved.
@@ -258,7 +242,7 @@ impl RestoreOwnershipClaim {
     }
 
     /// # Errors
-    /// As [`RestoreCheckpoint::save_checkpoint`].
+    /// As [`RestoreProgress::save_checkpoint`].
     pub(super) async fn save_count(&self, counter: RestoreCounter, count: u64) -> Result<(), Error> {
         self.fenced_put(&counter.key(), &proto::encode(&count)).await
     }
@@ -297,7 +281,7 @@ impl<'a> CountedWriter<'a> {
     /// Adds the next key, unless an earlier run has written it.
     ///
     /// # Errors
-    /// As [`RestoreCheckpoint::save_checkpoint`].
+    /// As [`RestoreProgress::save_checkpoint`].
     pub(super) async fn put(&mut self, put: FencedPut<'a>) -> Result<(), Error> {
         // A transaction names the key up to three times.
         let size =
@@ -316,7 +300,7 @@ impl<'a> CountedWriter<'a> {
     /// Writes the keys that have been added.
     ///
     /// # Errors
-    /// As [`RestoreCheckpoint::save_checkpoint`].
+    /// As [`RestoreProgress::save_checkpoint`].
     pub(super) async fn flush(&mut self) -> Result<(), Error> {
         if self.batch.is_empty() {
             return Ok(());
@@ -413,26 +397,40 @@ pub(super) fn superseded_error() -> Error {
     )
 }
 
-impl RestoreCheckpoint {
-    /// Rejects resuming with another backup or other spaces.
-    pub(super) fn check_same_backup(&self, backup: &str, before: &PreRestoreState) -> Result<(), Error> {
-        if self.backup == backup {
-            return Ok(());
-        }
-        let (id, options) = self.backup.split_once(' ').unwrap_or((&self.backup, ""));
-        let which = if backup.split(' ').next() == Some(id) { "this backup" } else { "another backup" };
-        let options =
-            if options.is_empty() { "for all spaces".to_owned() } else { format!("with {options}") };
-        let resume = match before.command.as_str() {
-            "" => String::new(),
-            command => format!(". This resumes it: {}", command.replace(char::is_control, "?")),
-        };
-        Err(Error::Failed(format!(
-            "the restore of {which} was begun here, {options}: resume that one, or abandon it half done with `flotilla space \
-             delete {SPACE}`{resume}"
-        )))
+impl StoredRestore {
+    /// Reads the checkpoint's space, which has this id.
+    pub(super) async fn read(client: &Client, space_id: u32) -> Result<Option<Self>, Error> {
+        let client = client.space(SPACE);
+        // Read first, so that taking over fails if another run intervenes.
+        let number = client.get(RUN).await?.map(|number| number.bytes);
+        let Some(progress) = client.get(KEY).await? else { return Ok(None) };
+        let intent = client.get(INTENT).await?.map(|intent| intent.bytes).unwrap_or_default();
+        Ok(Some(Self {
+            progress: proto::decode(&progress.bytes).map_err(|error| unreadable_checkpoint_error(&error))?,
+            intent: serde_json::from_slice(&intent).map_err(|error| unreadable_checkpoint_error(&error))?,
+            run: RestoreOwnershipClaim { client, space_id, number },
+        }))
     }
 
+    /// Rejects resuming with another backup or other options.
+    pub(super) fn check_same_restore(&self, restore_id: &str) -> Result<(), Error> {
+        let begun = &self.progress.backup;
+        if begun == restore_id {
+            return Ok(());
+        }
+        let (id, options) = begun.split_once(' ').unwrap_or((begun, ""));
+        let which = if restore_id.split(' ').next() == Some(id) { "this backup" } else { "another backup" };
+        let options =
+            if options.is_empty() { "for all spaces".to_owned() } else { format!("with {options}") };
+        Err(Error::Failed(format!(
+            "the restore of {which} was begun here, {options}: resume that one, or abandon it half done with `flotilla space \
+             delete {SPACE}`. This resumes it: {}",
+            self.intent.command.replace(char::is_control, "?")
+        )))
+    }
+}
+
+impl RestoreProgress {
     pub(super) fn backup_id(&self) -> &str {
         self.backup.split_once(' ').map_or(self.backup.as_str(), |(id, _)| id)
     }
@@ -457,43 +455,33 @@ impl RestoreCheckpoint {
     }
 }
 
-impl PreRestoreState {
-    /// # Errors
-    /// As [`RestoreCheckpoint::save_checkpoint`].
-    pub(super) async fn save_prior_state(&self, run: &RestoreOwnershipClaim) -> Result<(), Error> {
-        run.fenced_put(BEFORE, self.to_json().as_bytes()).await
-    }
-
-    fn to_json(&self) -> String {
-        serde_json::json!(self).to_string()
-    }
-}
-
 fn unreadable_checkpoint_error(why: &dyn std::fmt::Display) -> Error {
     Error::Failed(format!(
-        "another build began a restore here, and its note in {SPACE} cannot be read: {why}"
+        "another release began a restore here: resume it with that release, or abandon it half done with `flotilla space delete \
+         {SPACE}`; its note cannot be read: {why}"
     ))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvserver::service::AccessJson;
 
     /// The checkpoint's format is stable across builds.
     #[test]
     fn golden_notes() {
-        let note = RestoreCheckpoint {
+        let note = RestoreProgress {
             backup: "ab".into(),
             place: Some(EntrySortKey { key: b"k".into(), ..EntrySortKey::default() }),
         };
         let golden = [1, 2, b'a', b'b', 1, 0, 0, 0, 1, b'k'];
         assert_eq!(proto::encode(&note), golden);
-        assert_eq!(proto::decode::<RestoreCheckpoint>(&golden), Ok(note));
-        let space = SpaceJson { name: "s".into(), id: 3, access: AccessJson::Closed, ..SpaceJson::default() };
-        let before = PreRestoreState { is_new: true, spaces: vec![space], ..PreRestoreState::default() };
-        let golden = r#"{"is_new":true,"spaces":[{"name":"s","id":3,"keys":0,"bytes":0,"access":"closed","keys_max":null,"bytes_max":null,"value_bytes_max":null}]}"#;
-        assert_eq!(serde_json::to_string(&before).expect("JSON"), golden);
-        assert_eq!(serde_json::from_str::<PreRestoreState>(golden).expect("a note"), before);
+        assert_eq!(proto::decode::<RestoreProgress>(&golden), Ok(note));
+        let load = LoadScope::Parts { spaces: ["s".into()].into(), trees: ["t".into()].into() };
+        let intent = RestoreIntent { load, paused: ["p".into()].into(), at: None, command: "c".into() };
+        let golden =
+            r#"{"load":{"parts":{"spaces":["s"],"trees":["t"]}},"paused":["p"],"at":null,"command":"c"}"#;
+        assert_eq!(serde_json::to_string(&intent).expect("JSON"), golden);
+        assert_eq!(serde_json::from_str::<RestoreIntent>(golden).expect("an intent"), intent);
+        assert_eq!(serde_json::json!(LoadScope::Everything), "everything");
     }
 }

@@ -1,28 +1,29 @@
-//! What one restore takes from a backup, and the services' plans for it.
+//! What one load takes from a backup, and the services' plans for it.
 
 use super::checkpoint::PutGuard;
 use super::clock::BackupMoment;
-use super::tree_plan::TreeLoadPlan;
+use super::selection::LoadSelection;
 use crate::automation::rules::RestoredRules;
-use crate::automation::tokens::{BackupTokens, needs_scopes_level};
+use crate::automation::tokens::BackupTokens;
 use crate::error::Error;
 use crate::format::excerpt::ChainExcerpt;
-use crate::format::inventory::BackupInventory;
+use crate::format::inventory::{BackupInventory, incomplete_tree_name};
 use crate::format::manifest::StoredBackup;
 use crate::format::merge::{EntryMerger, InspectedEntries};
 use crate::format::parts::BackupPartReader;
 use crate::format::stored_files::StoredFiles;
-use crate::kinds::{blob_owners, find_space_id, is_bulk_space, names_blobs, new_restore_plans};
+use crate::kinds::{blob_owners, is_bulk_space, is_merged_space, names_blobs, new_restore_plans};
 use crate::node_keys::NodeKeyFilter;
 use crate::observer::{Observer, Stage};
 use client::Client;
 use common::btree::CollectBTree;
 use key_files::backup_entry::{BackupEntryOrTombstone, KeyOrSequenceValue};
 use kvserver::service::SpaceJson;
-use proto::{Code, FormatLevel};
+use proto::Code;
 use service_host::{RestoreGap, RestorePlan, RestoreStage, RestoreTarget, SETTINGS_RETENTION, chunks};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use trees::layout::TreeRoot;
 
 /// How the keys of a space are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,18 +77,15 @@ pub(super) struct RestoreContents {
     pub(super) stages: BTreeSet<RestoreStage>,
     /// `None` unless a space that names blobs has keys.
     pub(super) files: Option<StoredFiles>,
-    /// Whether some of those keys cannot be merged with the cluster's own.
-    pub(super) needs_empty_bulk_spaces: bool,
     pub(super) moment: Option<BackupMoment>,
     pub(super) sealed_signing_key: Option<String>,
     pub(super) node_keys: NodeKeyFilter,
     pub(super) rules: RestoredRules,
     pub(super) tokens: BackupTokens,
-    pub(super) tree_plan: TreeLoadPlan,
+    /// The backup's trees, apart from those that were being imported or deleted.
+    pub(super) complete_trees: BTreeSet<String>,
     pub(super) observer: Arc<dyn Observer>,
     plans: Vec<Box<dyn RestorePlan>>,
-    /// The spaces whose tokens or applications need [`FormatLevel::TOKEN_SCOPES`]. No plan covers these.
-    pub(super) scoped_spaces: BTreeSet<String>,
 }
 
 impl RestoreContents {
@@ -96,48 +94,58 @@ impl RestoreContents {
         self.spaces.iter().find(|(_, space)| space.handling == SpaceHandling::Trees).map(|(id, _)| *id)
     }
 
-    /// Reads the keys of the `selected` spaces once, and warns of what the restore will lack.
+    /// The key that S3 keys derive from, if the backup has it.
+    pub(super) async fn read_sealed_signing_key(
+        chain: &[StoredBackup],
+        observer: &dyn Observer,
+    ) -> Result<Option<String>, Error> {
+        let entries = merge_with_read_ahead(chain)?;
+        let inventory =
+            BackupInventory::read(&chain[0].manifest.spaces, entries, observer, |_, _, _| ()).await?;
+        Ok(inventory.sealed_signing_key)
+    }
+
+    /// Reads the backup's keys once, and warns of what the restore will lack.
     pub(super) async fn read(
         chain: &[StoredBackup],
-        selected: &[&SpaceJson],
+        selection: &LoadSelection,
         observer: Arc<dyn Observer>,
     ) -> Result<Self, Error> {
         let manifest = &chain[0].manifest;
         let (mut plans, node_keys) = (new_restore_plans(), NodeKeyFilter::new());
-        let has = |name: &str| find_space_id(&manifest.spaces, name).is_some();
-        let writes = |name: &str| selected.iter().any(|space| space.name == name);
-        for warning in plans.iter().filter_map(|plan| plan.partial_restore_warning(&has, &writes)) {
-            observer.warn(warning);
-        }
-        let spaces = selected
+        let spaces = selection
+            .spaces
             .iter()
             .map(|it| (it.id, RestoredSpace::new(&it.name, &manifest.spaces, &plans)))
             .collect_map();
-        let (mut stages, mut has_files, mut needs_empty_bulk_spaces) = (BTreeSet::new(), false, false);
-        let (mut rules, mut tokens) = (RestoredRules::new(), BackupTokens::default());
-        let (mut scoped_spaces, mut tree_plan) = (BTreeSet::new(), TreeLoadPlan::default());
+        let mut stages = BTreeSet::new();
+        let mut has_files = false;
+        let mut rules = RestoredRules::new();
+        let mut tokens = BackupTokens::default();
+        let mut complete_trees = BTreeSet::new();
+        let mut selected_blobs = BTreeSet::new();
         let progress = observer.begin_stage(Stage::ReadKeys(manifest.keys));
         let visit = |space: &SpaceJson, key: &[u8], value: &[u8]| {
             progress.advance(1);
             let restored = spaces.get(&space.id);
             let name = restored.map_or(&space.name, |it| &it.name);
             plans.iter_mut().for_each(|plan| plan.collect(name, restored.is_some(), key, value));
-            if space.name == trees::SPACE {
-                tree_plan.collect(key, value);
+            if space.name == trees::SPACE && incomplete_tree_name(key, value).is_none() {
+                complete_trees.extend(TreeRoot::parse(key).map(|root| root.name().to_owned()));
             }
             let Some(space) = restored.filter(|it| !node_keys.is_node_key(&it.name, key)) else { return };
-            let (is_staged, names_blobs) =
-                (space.handling == SpaceHandling::Staged, names_blobs(&space.name));
-            stages.extend(is_staged.then(|| space.stage(&plans, key)));
-            has_files |= names_blobs;
-            needs_empty_bulk_spaces |= names_blobs && is_staged;
+            stages.extend((space.handling == SpaceHandling::Staged).then(|| space.stage(&plans, key)));
+            has_files |= names_blobs(&space.name);
             rules.collect(name, key, value);
             tokens.collect(name, key, value);
-            if needs_scopes_level(name, key, value) {
-                scoped_spaces.insert(name.clone());
-            }
-            for kind in blob_owners(name).iter().filter(|kind| kind.expires_by_settings(name, key)) {
-                rules.add(&SETTINGS_RETENTION, kind.name());
+            for kind in blob_owners(name) {
+                if kind.expires_by_settings(name, key) {
+                    rules.add(&SETTINGS_RETENTION, kind.name());
+                }
+                if !selection.is_whole {
+                    // The inventory warns of an unreadable key.
+                    selected_blobs.extend(kind.blobs_of(key, value).iter().flatten().map(|blob| blob.id));
+                }
             }
         };
         let mut excerpts = RestoreExcerpts::default();
@@ -149,6 +157,7 @@ impl RestoreContents {
         let moment = BackupMoment::new(manifest.taken_ms, inventory.clock.as_deref());
         let (sealed_signing_key, mut files) = (inventory.sealed_signing_key.take(), None);
         if has_files {
+            inventory.blobs.retain(|blob, _| selection.is_whole || selected_blobs.contains(blob));
             let (stored, damage) = StoredFiles::from_chain(chain, inventory).await?;
             if let Some(damage) = damage {
                 damage.to_string().lines().for_each(|line| observer.warn(line));
@@ -162,16 +171,14 @@ impl RestoreContents {
             excerpts,
             stages,
             files,
-            needs_empty_bulk_spaces,
             moment,
             sealed_signing_key,
             node_keys,
             rules,
             tokens,
-            tree_plan,
+            complete_trees,
             observer,
             plans,
-            scoped_spaces,
         })
     }
 
@@ -189,30 +196,6 @@ impl RestoreContents {
     pub(super) fn implied_spaces(&self) -> impl Iterator<Item = &'static str> {
         let merged = self.plans.iter().filter_map(|plan| plan.merged_space());
         merged.chain(self.files.is_some().then_some(chunks::SPACE))
-    }
-
-    /// The level that a cluster needs for the backup's files.
-    pub(super) fn format_level(&self) -> FormatLevel {
-        self.plans.iter().map(|plan| plan.format_level()).fold(FormatLevel::CHUNKS, FormatLevel::max)
-    }
-
-    /// A restored space without blobs whose keys a cluster at `level` cannot store.
-    pub(super) fn space_above_level(&self, level: FormatLevel) -> Option<&str> {
-        let mut spaces = self
-            .spaces
-            .values()
-            .filter(|space| !names_blobs(&space.name) && space.handling != SpaceHandling::Staged);
-        spaces
-            .find(|space| space.plans.iter().any(|index| self.plans[*index].format_level() > level))
-            .map(|space| &*space.name)
-            .or_else(|| {
-                self.scoped_spaces.first().map(String::as_str).filter(|_| level < FormatLevel::TOKEN_SCOPES)
-            })
-    }
-
-    /// Whether a restore adds to the cluster's keys in `space`, whatever these are.
-    pub(super) fn is_merged(&self, space: &str) -> bool {
-        is_written_separately(space, &self.plans)
     }
 
     /// The time since the backup; none if no plan covers a restored space, since reading the cluster's clock starts it.
@@ -244,10 +227,6 @@ impl RestoreContents {
         plans.find_map(|plan| Some(PutGuard { key: plan.guard_key(&space.name, key, value)?, plan }))
     }
 
-    pub(super) fn replaced_prefix(&self, space: &RestoredSpace, key: &[u8]) -> Option<Vec<u8>> {
-        space.plans.iter().find_map(|index| self.plans[*index].replaced_prefix(&space.name, key))
-    }
-
     /// The value to write for a key.
     pub(super) fn shifted(
         &self,
@@ -271,7 +250,7 @@ impl RestoreContents {
 impl RestoredSpace {
     fn new(name: &str, all: &[SpaceJson], plans: &[Box<dyn RestorePlan>]) -> Self {
         let handling = match is_bulk_space(all, name) {
-            _ if is_written_separately(name, plans) => SpaceHandling::Separate,
+            _ if is_merged_space(name) => SpaceHandling::Separate,
             _ if name == trees::SPACE => SpaceHandling::Trees,
             true => SpaceHandling::Staged,
             false => SpaceHandling::Ordinary,
@@ -292,8 +271,4 @@ fn merge_with_read_ahead(chain: &[StoredBackup]) -> Result<EntryMerger<BackupPar
         reader.enable_read_ahead();
     }
     EntryMerger::new(readers)
-}
-
-fn is_written_separately(space: &str, plans: &[Box<dyn RestorePlan>]) -> bool {
-    space == chunks::SPACE || plans.iter().any(|plan| plan.covers(space) && plan.merges_all_keys())
 }

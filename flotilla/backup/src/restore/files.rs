@@ -1,24 +1,18 @@
 //! Restores blobs: first their records, because the nodes delete a chunk that has none, and then their chunks. Their owners come
 //! later, so that a file appears only once it can be read. The cluster releases no ownerless blob while the restore's space exists.
 //!
-//! Files and topics are never merged into a cluster that has either: a restored key could replace a newer one without releasing
-//! its blobs. Nor is a blob that the cluster knows ever adopted: it has another owner, or its release may be under way.
+//! A blob that the cluster knows is never adopted: it has another owner, or its release may be under way.
 
 use super::checkpoint::{self, CountedWriter, FencedPut, RestoreCounter, RestoreOwnershipClaim};
-use super::contents::RestoreContents;
 use super::puts::CHECKPOINT_INTERVAL;
-use crate::cluster::admin::fetch_level;
 use crate::cluster::chunk_client::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, ChunkClient};
 use crate::cluster::connector::Context;
 use crate::error::Error;
 use crate::format::manifest::StoredBackup;
 use crate::format::stored_files::StoredFiles;
-use crate::kinds::names_blobs;
 use crate::observer::{Observer, Stage};
 use client::{Client, Consistency, Range, Record};
 use futures_util::future::try_join_all;
-use kvserver::service::SpaceJson;
-use proto::FormatLevel;
 use service_host::chunks;
 use service_recipes::missing_space_as_empty;
 use sha2::{Digest, Sha256};
@@ -35,48 +29,8 @@ const REMAINS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The count of chunks once all are restored. A later run may omit blobs that have found their owners, and would count fewer.
 const ALL_CHUNKS: u64 = u64::MAX;
 
-/// Fails if some keys have a layout that a node of the cluster may not read.
-pub(super) async fn check_cluster_takes_layouts(
-    contents: &RestoreContents,
-    context: &Context,
-) -> Result<(), Error> {
-    if contents.space_above_level(FormatLevel::CHUNKS).is_some()
-        && let Some(space) = contents.space_above_level(fetch_level(context).await?)
-    {
-        return Err(Error::Failed(format!(
-            "the backup's space {space} has data that this cluster cannot store before `flotilla upgrade finish`"
-        )));
-    }
-    Ok(())
-}
-
-/// Fails unless the cluster can store chunks, and has none of the backup's blobs or anything that they would have to be merged with.
-pub(super) async fn check_cluster_takes_files(
-    contents: &RestoreContents,
-    (client, context): (&Client, &Context),
-    spaces: &[SpaceJson],
-) -> Result<(), Error> {
-    let Some(files) = &contents.files else { return Ok(()) };
-    if fetch_level(context).await? < contents.format_level() {
-        return Err(Error::Failed(format!(
-            "the backup has files, topics, logs or metrics, which this cluster cannot store before `flotilla upgrade finish`; {ADVICE}"
-        )));
-    }
-    let must_be_empty =
-        |name: &str| contents.needs_empty_bulk_spaces && names_blobs(name) && !contents.is_merged(name);
-    for SpaceJson { name, .. } in spaces.iter().filter(|space| must_be_empty(&space.name)) {
-        if !contents.node_keys.has_only_node_keys(client, name).await? {
-            return Err(Error::Failed(format!(
-                "the cluster has buckets, files or topics, or remains of deleted ones, in the space {name}, and those of the \
-                 backup cannot be merged with them: select them with --bucket, --file or --topic, or put everything back \
-                 with --replace; remove that space only if it holds nothing but an abandoned restore; {ADVICE}"
-            )));
-        }
-    }
-    wait_for_remains(client, files, &*context.observer).await
-}
-
-async fn wait_for_remains(
+/// Fails unless the cluster has none of the backup's blobs, or soon forgets them.
+pub(super) async fn wait_for_remains(
     client: &Client,
     files: &StoredFiles,
     observer: &dyn Observer,

@@ -1,14 +1,14 @@
-//! What a restore is asked to do, and which of its two methods does that.
-//!
-//! **Whole spaces, whole trees under their own names, and the whole backup are loaded in bulk, unless `--replace` is given.**
-//! Everything else is compared with the cluster, and only the differences are written.
+//! What a restore is asked to do, and what it reports.
 
 use crate::datasets::compare::Comparison;
 use crate::datasets::selector::{Selector, SelectorSet};
 use crate::datasets::space_kind::SpaceKind;
 use crate::format::manifest::BackupManifest;
 use crate::store::path::BackupPath;
+use common::btree::CollectBTree;
+use kvserver::RecoveryKey;
 use service_host::dataset::ItemFilter;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -31,6 +31,8 @@ pub struct RestoreOptions {
     pub paused: bool,
     /// Whether to leave out buckets, files, topics, logs and metrics.
     pub without_files: bool,
+    /// The key that opens the backup's signing key.
+    pub recovery_key: Option<RecoveryKey>,
     /// Revisions continue above this one too; at most [`REVISIONS_ABOVE_MAX`](crate::REVISIONS_ABOVE_MAX).
     pub revisions_above: Option<u64>,
     /// The same for the revisions of trees.
@@ -47,21 +49,18 @@ pub struct RestoreReport {
     pub folder: PathBuf,
     /// Its manifest.
     pub manifest: BackupManifest,
-    /// What was written.
-    pub data: RestoredData,
+    /// What was loaded into empty destinations.
+    pub loaded: Option<LoadedData>,
+    /// The differences that this run has found and applied elsewhere.
+    pub comparison: Option<Comparison>,
 }
 
-/// What each method of restoring knows of its work.
-pub enum RestoredData {
-    /// A bulk load.
-    Loaded {
-        /// The backup's key count in the restored spaces.
-        keys: u64,
-        /// Whether those include the spaces of files.
-        has_files: bool,
-    },
-    /// The differences that this run found and applied.
-    Compared(Comparison),
+/// What a bulk load has written.
+pub struct LoadedData {
+    /// The backup's key count in the loaded spaces.
+    pub keys: u64,
+    /// Whether those include the spaces of files.
+    pub has_files: bool,
 }
 
 /// What a restore would change.
@@ -77,12 +76,29 @@ pub struct RestorePreviewReport {
 }
 
 impl RestoreOptions {
-    /// Whether the data is loaded in bulk, rather than compared with the cluster's.
-    pub fn is_bulk_load(&self) -> bool {
-        let has_only = |kind| self.whole_datasets(kind).len() == self.selectors.selectors.len();
-        // A load replaces a tree whole, whereas `--into-existing` keeps what the backup lacks.
-        let loads_trees = has_only(TREE_KIND) && self.selectors.new_name.is_none() && !self.into_existing;
-        !self.replaces && (has_only(SpaceKind::NAME) || loads_trees)
+    /// Whether it moves the whole backup, whole spaces or whole trees to this cluster, and deletes nothing.
+    pub fn selects_whole_datasets(&self) -> bool {
+        let is_whole = |selector: &Selector| match selector {
+            Selector::Dataset { selection, .. } if selection.items != ItemFilter::All => false,
+            Selector::Dataset { kind: SpaceKind::NAME, .. } => true,
+            Selector::Dataset { kind: TREE_KIND, .. } => self.selectors.new_name.is_none(),
+            Selector::Dataset { .. } | Selector::Application(_) => false,
+        };
+        !self.replaces && self.selectors.selectors.iter().all(is_whole)
+    }
+
+    /// The backup's id and the options. Only a run with the same may resume.
+    pub(super) fn restore_id(&self, manifest: &BackupManifest) -> String {
+        let mut words = vec![manifest.id.clone(), self.selectors.to_string()];
+        for (flag, is_set) in [
+            ("--into-existing", self.into_existing),
+            ("--replace", self.replaces),
+            ("--without-files", self.without_files),
+        ] {
+            words.extend(is_set.then(|| flag.to_owned()));
+        }
+        words.retain(|word| !word.is_empty());
+        words.join(" ")
     }
 
     /// It names the chosen backup in place of a time, and works from any directory.
@@ -97,27 +113,14 @@ impl RestoreOptions {
         self.selectors.selectors.is_empty()
     }
 
-    /// The spaces of a bulk load; none means all.
-    pub(super) fn spaces(&self) -> Vec<String> {
-        if self.trees().is_empty() {
-            self.whole_datasets(SpaceKind::NAME)
-        } else {
-            vec![trees::SPACE.to_owned()]
-        }
-    }
-
-    /// The trees of a bulk load; none means all, if it has their space.
-    pub(super) fn trees(&self) -> Vec<String> {
-        self.whole_datasets(TREE_KIND)
-    }
-
-    fn whole_datasets(&self, of_kind: &str) -> Vec<String> {
+    /// The selected datasets of one kind that no prefix or key narrows.
+    pub(super) fn whole_datasets(&self, of_kind: &str) -> BTreeSet<String> {
         let name = |selector: &Selector| match selector {
             Selector::Dataset { kind, selection } => {
                 (*kind == of_kind && selection.items == ItemFilter::All).then(|| selection.dataset.clone())
             }
             Selector::Application(_) => None,
         };
-        self.selectors.selectors.iter().filter_map(name).collect()
+        self.selectors.selectors.iter().filter_map(name).collect_set()
     }
 }

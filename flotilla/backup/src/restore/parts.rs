@@ -1,55 +1,48 @@
-//! Restores datasets into a running cluster by applying their differences.
+//! The part of a restore that compares datasets with the cluster's, and applies their differences.
 //!
-//! ```text
-//!   compare ─▶ check ─▶ confirm ─▶ checkpoint ─▶ pause ─▶ spaces, sequences ─▶ each kind's changes ─▶ rules ─▶ resume
-//! ```
-//!
-//! Nothing is written before the checkpoint. That names the backup and the options, but holds no progress: a resumed run takes over,
-//! which stops its predecessor, and then compares again.
+//! It applies only the changes that the plan has shown, and only to items that are as the plan saw them. An item that a client has
+//! changed since stays, and fails the run. The checkpoint holds no progress: a resumed run compares again, and asks again.
 
 mod applications;
 mod automations;
 mod checks;
 mod plain_spaces;
+mod recheck;
 mod undo_hint;
 mod writer;
 
 pub(super) use undo_hint::describe_undo;
 
-use super::admin_fence::fence_admin_calls;
-use super::checkpoint::{PreRestoreState, RestoreCounter, RestoreOwnershipClaim, read_checkpoint};
-use super::options::{RestoreOptions, TREE_KIND};
-use super::origin::find_foreign_origin;
-use super::rate_limits::{connect_unlimited, restore_rate_limits};
+use super::admin_fence::ActiveRestore;
+use super::checkpoint::{RestoreCounter, RestoreOwnershipClaim};
+use super::options::RestoreOptions;
+use super::selection::{LoadScope, is_standalone};
 use super::shortage::retry_while_full;
-use super::spaces::{SpaceRuleLifter, try_record_restore_start};
-use crate::automation::pauses::PauseClient;
+use super::spaces::create_missing_spaces;
+use crate::automation::rules::RestoredRules;
 use crate::cluster::connector::Context;
-use crate::cluster::space_list::fetch_latest_spaces;
 use crate::datasets::backup_view::BackupView;
 use crate::datasets::cluster_view::ClusterView;
 use crate::datasets::compare::{CompareOptions, Comparison, DatasetChanges, compare_datasets};
-use crate::datasets::expansion::{DatasetPair, expand_selectors, find_datasets, require_items};
-use crate::datasets::kinds::dataset_kinds;
-use crate::datasets::selector::SelectorSet;
+use crate::datasets::expansion::{DatasetPair, expand_selectors, require_items};
+use crate::datasets::kinds::{TOPIC, dataset_kinds};
+use crate::datasets::space_kind::SpaceKind;
 use crate::datasets::space_roles::SpaceRoles;
 use crate::error::Error;
+use crate::format::manifest::StoredBackup;
 use crate::observer::{Question, Stage};
-use crate::store::path::BackupPath;
 use client::Client;
 use plain_spaces::PlainSpaceChanges;
-use service_host::dataset::{DataView, DatasetRestore};
-use service_host::{PauseReason, RestoreGap};
-use std::cell::Cell;
-use std::time::Duration;
-use tokio::time::Instant;
+use proto::Code;
+use recheck::{ChangeStatus, RecheckedChanges};
+use service_host::RestoreGap;
+use service_host::dataset::{ChangeList, DataView, DatasetRestore, ItemClass};
 use writer::PartWriter;
 
-/// If the operator takes longer to answer, the comparison is repeated.
-const ANSWER_DELAY_MAX: Duration = Duration::from_secs(1);
-
-const KEPT_NOTE: &str = "These stay as they are: tokens and the list of applications, certificates, the cluster's settings and clock, \
-                         registrations, sessions and held locks, logs and metrics.\n";
+const KEPT_BY_REPLACE: &str = "These stay as they are: tokens and the list of applications, certificates, the cluster's settings and \
+                               clock, access rules and limits, registrations, sessions and held locks, logs and metrics.\n";
+const KEPT_BY_MERGE: &str = "These stay as they are: tokens, the clock, access rules and limits, registrations, silences, sessions \
+                             and held locks. So do certificates and the list of applications, if the cluster has any.\n";
 
 /// See the module.
 pub(super) struct PartRestore<'a> {
@@ -58,290 +51,236 @@ pub(super) struct PartRestore<'a> {
     client: Client,
     pub(super) backup: BackupView,
     cluster: ClusterView,
+    /// All that the options select, including what is loaded.
+    pub(super) pairs: Vec<DatasetPair>,
+    /// Empty until [`compare`](Self::compare).
+    comparison: Comparison,
 }
 
 impl<'a> PartRestore<'a> {
     pub(super) async fn open(
         context: &'a Context,
         options: &'a RestoreOptions,
-        folder: &BackupPath,
+        client: &Client,
+        chain: Vec<StoredBackup>,
     ) -> Result<Self, Error> {
-        let backup = BackupView::open(folder, &options.selectors, &*context.observer).await?;
-        let client = connect_unlimited(context, options.timeout).await?;
-        let cluster = open_cluster(&client, context).await?;
-        Ok(Self { context, options, client, backup, cluster })
+        let observer = &*context.observer;
+        let backup = BackupView::from_chain(chain, &options.selectors, observer).await?;
+        let cluster = ClusterView::open(client, context, SpaceRoles::new(dataset_kinds())).await?;
+        let mut pairs = expand_selectors(&options.selectors, &backup, &cluster, observer).await?;
+        pairs.retain(|pair| !(options.without_files && pair.has_blobs()));
+        let comparison = Comparison { datasets: Vec::new() };
+        Ok(Self { context, options, client: client.clone(), backup, cluster, pairs, comparison })
     }
 
-    /// Refuses what [`write`](Self::write) would refuse, and returns what it would change.
-    pub(super) async fn preview(&self) -> Result<Comparison, Error> {
-        self.check_request().await?;
-        let resumed = self.read_own_checkpoint().await?;
-        self.compare_and_check(resumed.as_ref().map(|(_, run)| run)).await
-    }
-
-    /// Runs the restore except for the removal of its checkpoint, for which it fills `spaces`.
-    pub(super) async fn write(&mut self, spaces: &mut Option<SpaceRuleLifter>) -> Result<Comparison, Error> {
-        self.check_request().await?;
-        let first = match self.read_own_checkpoint().await? {
-            Some(_) => None,
-            None => Some(self.begin().await?),
-        };
-        let ended = || Error::Failed("another restore has just come to its end here".to_owned());
-        let (before, run) = self.read_own_checkpoint().await?.ok_or_else(ended)?;
-        let existing = fetch_latest_spaces(&self.client, self.context).await?;
-        let lifter = spaces.insert(SpaceRuleLifter::new(
-            self.context,
-            self.client.clone(),
-            existing,
-            before.clone(),
-            run,
-        ));
-        let run = lifter.take_over_restore().await?;
-        retry_while_full(self.options.timeout, || run.mark_as_compared()).await?;
-        let comparison = match first {
-            Some(comparison) => comparison,
-            None => self.compare_and_confirm(Some(&run)).await?,
-        };
-        if let Err(error) = Box::pin(self.apply(&comparison, &before, lifter, &run)).await {
-            // A kind sees only that its write was refused.
-            return Err(run.explain_failure(error).await);
+    /// Finds the changes of all that is not `loaded`, and refuses what [`apply`](Self::apply) could not finish.
+    pub(super) async fn compare(
+        &mut self,
+        loaded: &LoadScope,
+        resumed: Option<&RestoreOwnershipClaim>,
+    ) -> Result<(), Error> {
+        let options = self.options;
+        let observer = &*self.context.observer;
+        if options.replaces {
+            checks::require_complete_backup(options, &self.backup, &self.cluster).await?;
         }
-        Ok(comparison)
+        require_items(&options.selectors, &[&self.backup]).await?;
+        if options.is_whole() {
+            observer.note(if options.replaces { KEPT_BY_REPLACE } else { KEPT_BY_MERGE });
+        }
+        if !loaded.includes_applications() {
+            applications::warn_of_changed_applications(options, &self.backup, &self.cluster, observer)
+                .await?;
+        }
+
+        let shift_ms = match resumed {
+            Some(run) => run.read_count(RestoreCounter::ExpiryShiftMs).await?.unwrap_or(0).cast_signed(),
+            None => 0,
+        };
+        let pairs = self.pairs.iter().filter(|pair| !loaded.includes(pair)).cloned().collect();
+        let comparison = self.compare_pairs(pairs, shift_ms).await?;
+        if resumed.is_none() && !options.into_existing && !options.replaces {
+            checks::require_empty_destinations(&comparison)?;
+        }
+        if resumed.is_none() && options.into_existing && !options.paused {
+            automations::refuse_other_deleting_rules(&comparison, &self.backup, &self.cluster).await?;
+        }
+        for changes in &comparison.datasets {
+            let restore = self.dataset_restore(&changes.pair, changes);
+            let warnings = changes.pair.kind.check_restore(&restore).await?;
+            warnings.iter().chain(&changes.warning).for_each(|warning| observer.warn(warning));
+        }
+        checks::verify_chunks(&comparison, &self.backup, observer).await?;
+        self.comparison = comparison;
+        Ok(())
     }
 
-    /// What a bulk load would change. It adds keys, but replaces each of the backup's trees whole, also if their space is selected.
-    pub(super) async fn preview_bulk_load(&self) -> Result<Comparison, Error> {
-        let is_tree = |pair: &DatasetPair| pair.kind.name() == TREE_KIND;
-        let is_space_of_trees = |pair: &DatasetPair| {
-            !is_tree(pair) && pair.source.dataset == trees::SPACE && pair.destination == pair.source
-        };
-        let (mut others, everything) = (self.expand().await?, SelectorSet::default());
-        let selectors =
-            if others.iter().any(is_space_of_trees) { &everything } else { &self.options.selectors };
-        let mut trees = find_datasets(selectors, &[&self.backup]).await?;
-        trees.retain(is_tree);
-        others.retain(|pair| !is_tree(pair) && !is_space_of_trees(pair));
-        let options = CompareOptions { overwrites_held: true, ..self.compare_options(0) };
-        let mut comparison = self.compare_pairs(others, options).await?;
-        let options = CompareOptions { deletes: true, ..CompareOptions::default() };
-        comparison.datasets.extend(self.compare_pairs(trees, options).await?.datasets);
-        Ok(comparison)
+    pub(super) fn comparison(&self) -> &Comparison {
+        &self.comparison
+    }
+
+    pub(super) async fn find_rules_to_pause(&self) -> Result<RestoredRules, Error> {
+        automations::find_rules_to_pause(self.options, &self.comparison, &self.backup).await
     }
 
     pub(super) fn backup_age_ms(&self) -> i64 {
         self.cluster.time().unix_ms.wrapping_sub(self.backup.time().unix_ms).cast_signed()
     }
 
-    async fn expand(&self) -> Result<Vec<DatasetPair>, Error> {
-        let observer = &*self.context.observer;
-        let mut pairs =
-            expand_selectors(&self.options.selectors, &self.backup, &self.cluster, observer).await?;
-        pairs.retain(|pair| !(self.options.without_files && pair.has_blobs()));
-        Ok(pairs)
+    /// The comparison, and the items of the `loaded` datasets.
+    pub(super) async fn list_with_loaded(mut self, loaded: &LoadScope) -> Result<Comparison, Error> {
+        let mut pairs = std::mem::take(&mut self.pairs);
+        let is_dataset =
+            |pair: &DatasetPair| pair.kind.name() != SpaceKind::NAME || !is_standalone(&pair.source.dataset);
+        pairs.retain(|pair| loaded.includes(pair) && is_dataset(pair));
+        let mut listed = self.compare_pairs(pairs, 0).await?;
+        listed.datasets.extend(self.comparison.datasets);
+        Ok(listed)
+    }
+
+    /// Applies the changes, and returns them. The automations must be paused.
+    pub(super) async fn apply(mut self, active: &ActiveRestore) -> Result<Comparison, Error> {
+        let client = &active.client;
+        let timeout = self.options.timeout;
+        let taken = self.backup.time();
+        let now = client.fetch_uncached_time().await?;
+        let gap = RestoreGap::new(taken.cluster_ms..now.latest_ms(), taken.unix_ms..now.agreed_unix_ms());
+        let shift_ms = gap.unix_ms.end.wrapping_sub(gap.unix_ms.start);
+        self.replan_automations(shift_ms.cast_signed()).await?;
+
+        let manifest = self.backup.manifest();
+        let spaces = PlainSpaceChanges::new(&self.comparison, manifest, &self.cluster, self.options.replaces);
+        create_missing_spaces(active, manifest, &spaces.destinations()).await?;
+        retry_while_full(timeout, || spaces.raise_sequences(self.backup.chain(), client)).await?;
+        retry_while_full(timeout, || active.run.save_count(RestoreCounter::ExpiryShiftMs, shift_ms)).await?;
+        let progress =
+            self.context.observer.begin_stage(Stage::ApplyChanges(self.comparison.totals().changes()));
+        let writer = PartWriter::new(
+            self.context,
+            &self.backup,
+            &active.run,
+            active.run.target(client, gap),
+            progress,
+        )
+        .await?;
+        // The run goes on after a conflict, so that each repetition has less left to do.
+        let mut conflicts = Vec::new();
+        for planned in &self.comparison.datasets {
+            let apply = || self.apply_dataset(planned, &writer, shift_ms.cast_signed());
+            let conflict = retry_while_full(timeout, apply).await?;
+            conflicts.extend(conflict.map(|conflict| format!("{}: {conflict}", planned.pair)));
+        }
+        drop(writer);
+        if !conflicts.is_empty() {
+            return Err(Error::Failed(format!(
+                "{}; stop the clients that write there, and run the same command to see and confirm a new plan",
+                conflicts.join("; ")
+            )));
+        }
+        spaces.delete_later_spaces(client, &active.fenced).await?;
+        Ok(self.comparison)
+    }
+
+    /// An automation writes to its own space until it is paused, so a plan for that space is often out of date by then. This shows a
+    /// new one, and asks again.
+    async fn replan_automations(&mut self, shift_ms: i64) -> Result<(), Error> {
+        for index in 0..self.comparison.datasets.len() {
+            let planned = &self.comparison.datasets[index];
+            if !automations::is_space_of_automation(&planned.pair) {
+                continue;
+            }
+            let fresh = self.compare_again(&planned.pair, shift_ms).await?;
+            let rechecked = RecheckedChanges { planned, fresh: &fresh };
+            if rechecked.find(|status, _| status != ChangeStatus::Planned).await?.is_none() {
+                continue;
+            }
+            let observer = &self.context.observer;
+            observer.note(&format!(
+                "The {} has changed since the plan. Its new plan: {}\n",
+                fresh.pair, fresh.counts
+            ));
+            if fresh.counts.overwrites_items() {
+                observer.confirm(Question::ReplaceData).await?;
+            }
+            self.comparison.datasets[index] = fresh;
+        }
+        Ok(())
+    }
+
+    /// Describes the conflict, if clients have changed some of the planned items.
+    async fn apply_dataset(
+        &self,
+        planned: &DatasetChanges,
+        writer: &PartWriter<'_>,
+        shift_ms: i64,
+    ) -> Result<Option<String>, Error> {
+        let pair = &planned.pair;
+        let write = async |changes: &dyn ChangeList| match pair
+            .kind
+            .restore(&self.dataset_restore(pair, changes), writer)
+            .await
+        {
+            Ok(()) => Ok(None),
+            Err(error) if error.code == Code::Contended => Ok(Some(error.message)),
+            Err(error) => Err(Error::from(error)),
+        };
+        // A space's writer compares each key with the plan itself, and a topic loses records only if it is replaced.
+        let is_topic = pair.kind.name() == TOPIC;
+        if pair.kind.name() == SpaceKind::NAME || (is_topic && !self.options.replaces) {
+            return write(planned).await;
+        }
+        let fresh = self.compare_again(pair, shift_ms).await?;
+        let rechecked = RecheckedChanges { planned, fresh: &fresh };
+        // A kind writes its settings as a whole, and a topic all its partitions, so these cannot be left out one by one.
+        let indivisible = if is_topic { ItemClass::Contents } else { ItemClass::Metadata };
+        let blocker =
+            rechecked.find(|status, class| status != ChangeStatus::Planned && class == indivisible).await?;
+        if let Some(name) = blocker {
+            return Ok(Some(format!(
+                "nothing was written, because a client has changed {name} since the plan"
+            )));
+        }
+        if is_topic {
+            return write(&fresh).await;
+        }
+        let outdated = rechecked.find(|status, _| status == ChangeStatus::Outdated).await?;
+        let conflict = write(&rechecked).await?;
+        Ok(conflict.or(outdated
+            .map(|name| format!("items that clients have changed since the plan stay, such as {name}"))))
     }
 
     fn compare_options(&self, expiry_shift_ms: i64) -> CompareOptions {
-        CompareOptions {
-            deletes: self.options.replaces,
-            expiry_shift_ms,
-            is_restore: true,
-            overwrites_held: false,
-        }
+        CompareOptions { deletes: self.options.replaces, expiry_shift_ms, is_restore: true }
     }
 
-    async fn compare_pairs(
-        &self,
-        pairs: Vec<DatasetPair>,
-        options: CompareOptions,
-    ) -> Result<Comparison, Error> {
+    async fn compare_pairs(&self, pairs: Vec<DatasetPair>, shift_ms: i64) -> Result<Comparison, Error> {
         let progress = self.context.observer.begin_stage(Stage::CompareItems);
+        let options = self.compare_options(shift_ms);
         compare_datasets(pairs, &self.backup, &self.cluster, options, &|| progress.advance(1)).await
     }
 
-    async fn check_request(&self) -> Result<(), Error> {
-        checks::require_level(self.cluster.level)?;
-        if self.options.replaces {
-            checks::require_complete_backup(self.options, &self.backup, &self.cluster).await?;
-        }
-        require_items(&self.options.selectors, &[&self.backup]).await?;
-        if self.options.is_whole() {
-            self.context.observer.note(KEPT_NOTE);
-        }
-        applications::warn_of_changed_applications(
-            &self.options.selectors,
-            &self.backup,
-            &self.cluster,
-            &*self.context.observer,
-        )
-        .await
+    /// It shows no progress, because the writer's bar may be showing already.
+    async fn compare_again(&self, pair: &DatasetPair, shift_ms: i64) -> Result<DatasetChanges, Error> {
+        let options = self.compare_options(shift_ms);
+        let mut fresh =
+            compare_datasets(vec![pair.clone()], &self.backup, &self.cluster, options, &|| ()).await?;
+        Ok(fresh.datasets.remove(0))
     }
 
-    /// The backup's id and the options. It differs from that of every bulk load.
-    fn restore_id(&self) -> String {
-        let RestoreOptions { selectors, into_existing, replaces, without_files, .. } = self.options;
-        let flags = [
-            (into_existing, " --into-existing"),
-            (replaces, " --replace"),
-            (without_files, " --without-files"),
-        ];
-        let flags = String::from_iter(flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)));
-        format!("{} {}", self.backup.manifest().id, format!("{selectors}{flags}").trim_start())
-    }
-
-    /// Fails if the cluster has the checkpoint of another restore.
-    async fn read_own_checkpoint(&self) -> Result<Option<(PreRestoreState, RestoreOwnershipClaim)>, Error> {
-        let spaces = fetch_latest_spaces(&self.client, self.context).await?;
-        let Some((note, before, run)) = read_checkpoint(&self.client, &spaces).await? else {
-            return Ok(None);
-        };
-        note.check_same_backup(&self.restore_id(), &before).map(|()| Some((before, run)))
-    }
-
-    async fn begin(&mut self) -> Result<Comparison, Error> {
-        let comparison = self.compare_and_confirm(None).await?;
-        let rules = automations::find_rules_to_pause(self.options, &comparison, &self.backup).await?;
-        let before = PreRestoreState {
-            paused: rules.names(),
-            at: self.options.at.clone(),
-            command: self.options.resume_command(&self.backup.chain()[0].folder),
-            ..PreRestoreState::default()
-        };
-        if !try_record_restore_start(self.context, &self.restore_id(), &self.client, &before).await? {
-            return Err(Error::Failed("another restore has just begun here".to_owned()));
-        }
-        self.context.observer.note(&rules.describe(true));
-        Ok(comparison)
-    }
-
-    async fn compare_and_confirm(
-        &mut self,
-        resumed: Option<&RestoreOwnershipClaim>,
-    ) -> Result<Comparison, Error> {
-        let (comparison, observer) = (self.compare_and_check(resumed).await?, &*self.context.observer);
-        let totals = comparison.totals();
-        let origin = find_foreign_origin(&self.backup.chain()[0], &self.client, self.context).await?;
-        let loses_data = totals.changed.items + totals.deleted.items > 0;
-        if loses_data {
-            let hint = describe_undo(self.context, self.backup.manifest().taken_ms).await?;
-            observer.note(hint.as_deref().unwrap_or(undo_hint::NO_POINT_NOTE));
-        }
-        let origin = origin.filter(|_| loses_data);
-        if let Some(origin) = &origin {
-            observer.warn(&format!(
-                "this is a backup of another cluster, {origin}: its data replaces this cluster's"
-            ));
-        }
-        let asked_at = Instant::now();
-        if self.options.replaces {
-            let preview =
-                format!("{totals}, as of {}\n{}", self.backup.manifest().taken, comparison.describe_counts());
-            observer.confirm(Question::ReplaceData { preview: &preview }).await?;
-        } else if origin.is_some() {
-            observer.confirm(Question::ReplaceKeys).await?;
-        }
-        if asked_at.elapsed() <= ANSWER_DELAY_MAX {
-            return Ok(comparison);
-        }
-        self.cluster = open_cluster(&self.client, self.context).await?;
-        self.compare_and_check(resumed).await
-    }
-
-    async fn compare_and_check(&self, resumed: Option<&RestoreOwnershipClaim>) -> Result<Comparison, Error> {
-        let shift_ms = match resumed {
-            Some(run) => run.read_count(RestoreCounter::ExpiryShiftMs).await?.unwrap_or(0).cast_signed(),
-            None => 0,
-        };
-        let comparison = self.compare_pairs(self.expand().await?, self.compare_options(shift_ms)).await?;
-        let observer = &*self.context.observer;
-        if resumed.is_none() && !self.options.into_existing && !self.options.replaces {
-            checks::require_empty_destinations(&comparison)?;
-        }
-        if resumed.is_none() && self.options.into_existing && !self.options.paused {
-            automations::refuse_other_deleting_rules(&comparison, &self.backup, &self.cluster).await?;
-        }
-        for changes in &comparison.datasets {
-            let restore = self.dataset_restore(changes);
-            let warnings = changes.pair.kind.check_restore(&restore).await?;
-            warnings.iter().chain(&changes.warning).for_each(|warning| observer.warn(warning));
-        }
-        checks::verify_chunks(&comparison, &self.backup, observer).await?;
-        Ok(comparison)
-    }
-
-    fn dataset_restore<'b>(&'b self, changes: &'b DatasetChanges) -> DatasetRestore<'b> {
+    fn dataset_restore<'b>(
+        &'b self,
+        pair: &'b DatasetPair,
+        changes: &'b dyn ChangeList,
+    ) -> DatasetRestore<'b> {
         DatasetRestore {
             backup: &self.backup,
             cluster: &self.cluster,
             client: &self.client,
             level: self.cluster.level,
-            source: &changes.pair.source,
-            destination: &changes.pair.destination,
+            source: &pair.source,
+            destination: &pair.destination,
             replaces: self.options.replaces,
             changes,
         }
     }
-
-    async fn apply(
-        &self,
-        comparison: &Comparison,
-        before: &PreRestoreState,
-        lifter: &mut SpaceRuleLifter,
-        run: &RestoreOwnershipClaim,
-    ) -> Result<(), Error> {
-        let (context, client, chain) = (self.context, &self.client, self.backup.chain());
-        let fenced = fence_admin_calls(context, run);
-        let pauses = PauseClient::connect(&fenced, PauseReason::Restore, self.options.paused).await?;
-        let spaces =
-            PlainSpaceChanges::new(comparison, self.backup.manifest(), &self.cluster, self.options.replaces);
-        pauses.pause(&before.paused, &before.review).await?;
-        lifter.create_spaces(&spaces.destinations()).await?;
-        retry_while_full(self.options.timeout, || spaces.raise_sequences(chain, client)).await?;
-        self.apply_changes(comparison, run).await?;
-        spaces.delete_later_spaces(client, &fenced).await?;
-        lifter.apply_backup_rules(&spaces.whole_destinations()).await?;
-        restore_rate_limits(&fenced, &chain[0], &spaces.whole_destinations(), false).await?;
-        pauses.report_held().await?;
-        pauses.resume(&before.paused).await
-    }
-
-    async fn apply_changes(&self, comparison: &Comparison, run: &RestoreOwnershipClaim) -> Result<(), Error> {
-        let (taken, now) = (self.backup.time(), self.client.fetch_uncached_time().await?);
-        let gap = RestoreGap::new(taken.cluster_ms..now.latest_ms(), taken.unix_ms..now.agreed_unix_ms());
-        let (shift_ms, timeout) = (gap.unix_ms.end.wrapping_sub(gap.unix_ms.start), self.options.timeout);
-        retry_while_full(timeout, || run.save_count(RestoreCounter::ExpiryShiftMs, shift_ms)).await?;
-        let progress = self.context.observer.begin_stage(Stage::ApplyChanges(comparison.totals().changes()));
-        let writer =
-            PartWriter::new(self.context, &self.backup, run, run.target(&self.client, gap), progress).await?;
-        for changes in &comparison.datasets {
-            let is_outdated = Cell::new(automations::has_automation(&changes.pair, &self.cluster).await?);
-            retry_while_full(timeout, || {
-                self.apply_dataset(changes, is_outdated.replace(true), &writer, shift_ms.cast_signed())
-            })
-            .await?;
-        }
-        Ok(())
-    }
-
-    /// The changes are outdated once an attempt has applied some, or if an automation has run since the comparison.
-    async fn apply_dataset(
-        &self,
-        changes: &DatasetChanges,
-        is_outdated: bool,
-        writer: &PartWriter<'_>,
-        shift_ms: i64,
-    ) -> Result<(), Error> {
-        let mut fresh = None;
-        if is_outdated {
-            // The writer's bar is showing already.
-            let (pairs, options) = (vec![changes.pair.clone()], self.compare_options(shift_ms));
-            fresh =
-                compare_datasets(pairs, &self.backup, &self.cluster, options, &|| ()).await?.datasets.pop();
-        }
-        let restore = self.dataset_restore(fresh.as_ref().unwrap_or(changes));
-        Ok(changes.pair.kind.restore(&restore, writer).await?)
-    }
-}
-
-async fn open_cluster(client: &Client, context: &Context) -> Result<ClusterView, Error> {
-    ClusterView::open(client, context, SpaceRoles::new(dataset_kinds())).await
 }

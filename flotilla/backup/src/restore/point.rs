@@ -5,7 +5,6 @@ use super::options::RestoreOptions;
 use super::rate_limits::connect_unlimited;
 use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT, fetch_cluster_id};
 use crate::cluster::connector::{AdminCall, Context};
-use crate::cluster::space_list::fetch_latest_spaces;
 use crate::datasets::cluster_view::peek_time;
 use crate::error::Error;
 use crate::points::lookup::{find_backup_at, find_backup_by_id};
@@ -32,10 +31,10 @@ pub async fn fetch_scheduled_destination(context: &Context) -> Result<PathBuf, E
 pub(super) async fn find_source(context: &Context, options: &RestoreOptions) -> Result<BackupPath, Error> {
     let Some(at) = &options.at else { return Ok(options.folder.clone()) };
     let (client, observer) = (connect_unlimited(context, options.timeout).await?, &*context.observer);
-    let checkpoint = read_checkpoint(&client, &fetch_latest_spaces(&client, context).await?).await?;
-    let (verb, found) = match checkpoint.filter(|(_, before, _)| before.at == options.at) {
-        Some((note, ..)) => {
-            ("Resuming with", find_backup_by_id(&options.folder, note.backup_id(), observer)?)
+    let checkpoint = read_checkpoint(&client, context).await?;
+    let (verb, found) = match checkpoint.filter(|stored| stored.intent.at == options.at) {
+        Some(stored) => {
+            ("Resuming with", find_backup_by_id(&options.folder, stored.progress.backup_id(), observer)?)
         }
         None => {
             let time = parse_point_time(at, peek_time(&client).await?.unix_ms, observer)?;

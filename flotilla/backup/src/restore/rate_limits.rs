@@ -3,7 +3,7 @@
 use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT, fetch_limits};
 use crate::cluster::connector::{AdminCall, Context};
 use crate::error::Error;
-use crate::format::manifest::StoredBackup;
+use crate::format::manifest::BackupManifest;
 use client::Client;
 use kvserver::service::{RateLimitsJson, SpaceJson};
 use proto::RateLimitSubject;
@@ -30,8 +30,8 @@ pub(super) async fn connect_unlimited(context: &Context, timeout: Duration) -> R
 /// brings the limits of spaces that did not exist yet. A limit that the cluster has already stays.
 pub(super) async fn restore_rate_limits(
     context: &Context,
-    StoredBackup { manifest, .. }: &StoredBackup,
-    restored: &[&SpaceJson],
+    manifest: &BackupManifest,
+    restored: &[SpaceJson],
     is_whole: bool,
 ) -> Result<(), Error> {
     if manifest.rate_limits.is_empty() {
@@ -52,13 +52,8 @@ pub(super) async fn restore_rate_limits(
     let (admin, existing) =
         (AdminClient::new(context, DEFAULT_TIMEOUT), fetch_limits(context).await?.by_subject());
     for (subject, rate) in manifest.rate_limits.by_subject() {
-        if let Some(subject) = in_cluster(subject).filter(|subject| !existing.contains_key(subject))
-            && !admin.send_if_supported(&limit_call(&subject, rate)).await?
-        {
-            let command = format!("flotilla rate-limit set --{} {} {rate}", subject.kind(), subject.name);
-            context.observer.warn(&format!(
-                "this cluster has no rate limits until its upgrade is finished; then run `{command}`"
-            ));
+        if let Some(subject) = in_cluster(subject).filter(|subject| !existing.contains_key(subject)) {
+            admin.send(&limit_call(&subject, rate)).await?;
         }
     }
     Ok(())

@@ -8,7 +8,7 @@ use crate::format::excerpt::ExcerptReader;
 use crate::format::manifest::{StoredBackup, merge_chain};
 use crate::format::merge::SortedEntrySource;
 use crate::observer::Stage;
-use client::{Client, Code};
+use client::Client;
 use common::btree::CollectBTree;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -25,9 +25,10 @@ const IN_FLIGHT_MAX: usize = 100;
 /// # Errors
 /// If reading the backup or writing to the cluster fails.
 pub(super) async fn raise_sequences(
-    (chain, contents): (&[StoredBackup], &RestoreContents),
+    chain: &[StoredBackup],
+    contents: &RestoreContents,
     client: &Client,
-    spaces: &[&SpaceJson],
+    spaces: &[SpaceJson],
 ) -> Result<(), Error> {
     if spaces.is_empty() {
         return Ok(());
@@ -70,20 +71,10 @@ async fn raise_sequences_among(
         if raising.len() >= IN_FLIGHT_MAX {
             raising.next().await.transpose()?;
         }
-        raising.push(async move { client.raise_sequence(name, last).await.map_err(sequence_failure) });
+        raising.push(async move { client.raise_sequence(name, last).await });
     }
     while raising.next().await.transpose()?.is_some() {}
     Ok(())
-}
-
-fn sequence_failure(error: client::Error) -> Error {
-    match error {
-        client::Error::Rejected { code: Code::NotFound, .. } => Error::Failed(
-            "a node runs an earlier build, which cannot continue the backup's sequences: upgrade it first"
-                .to_owned(),
-        ),
-        error => error.into(),
-    }
 }
 
 /// The backup reduced to its last parts, since sequences sort after all keys.

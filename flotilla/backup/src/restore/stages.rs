@@ -8,18 +8,17 @@ use super::contents::{RestoreContents, SpaceHandling};
 use crate::error::Error;
 use crate::format::manifest::StoredBackup;
 use crate::format::merge::SortedEntrySource;
-use crate::kinds::names_blobs;
 use crate::observer::Stage;
-use client::WritePrecondition;
 use key_files::backup_entry::{BackupEntryOrTombstone, BackupKeyExpiry, KeyOrSequenceValue};
 use service_host::{RestoreGap, RestoreStage};
 use std::time::Duration;
 use tokio::task::coop::consume_budget;
 
-/// Restores all stages from the checkpoint on. `expect`, which is `Absent` or `Any`, applies where no key names blobs.
+/// Restores all stages from the checkpoint on.
 pub(super) async fn restore_stages(
-    (chain, contents): (&[StoredBackup], &RestoreContents),
-    (expect, gap): (WritePrecondition, &RestoreGap),
+    chain: &[StoredBackup],
+    contents: &RestoreContents,
+    gap: &RestoreGap,
     run: &RestoreOwnershipClaim,
 ) -> Result<(), Error> {
     if contents.stages.contains(&RestoreStage::Dormant)
@@ -50,10 +49,7 @@ pub(super) async fn restore_stages(
                 continue;
             }
             progress.advance(1);
-            let keeps_existing = stage != RestoreStage::Dormant
-                && (names_blobs(&space.name)
-                    || expect == WritePrecondition::Absent
-                    || matches!(stay, BackupKeyExpiry::Lease(_)));
+            let keeps_existing = stage != RestoreStage::Dormant;
             let guard = contents.guard(space, &place.key, &value);
             let (value, ttl) =
                 (contents.shifted(space, &place.key, value, gap), ttl_ms.map(Duration::from_millis));

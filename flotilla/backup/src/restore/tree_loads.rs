@@ -1,17 +1,19 @@
 //! Restores each tree as one load: its keys with their revisions, and its leases, but not its history.
 //!
 //! All runs of one restore use the same id for their loads. So a resumed run continues a tree, and skips a finished one, to which
-//! clients may have written since.
+//! clients may have written since. A load never replaces a tree that has keys.
 
+use super::admin_fence::ActiveRestore;
 use super::checkpoint::{RestoreCounter, RestoreOwnershipClaim};
 use super::contents::RestoreContents;
+use super::revisions::{RevisionPlan, raise_floor};
+use super::selection::LoadSelection;
 use crate::error::Error;
-use crate::format::manifest::StoredBackup;
+use crate::format::manifest::{BackupManifest, StoredBackup};
 use crate::format::merge::SortedEntrySource;
 use crate::format::tree_history::TreeHistoryFilter;
 use crate::observer::Stage;
 use bytes::Bytes;
-use client::Client;
 use client::tree::{Tree, TreeError, TreeLoader, TreeRefusal};
 use key_files::backup_entry::{BackupEntryOrTombstone, KeyOrSequenceValue};
 use rand::RngExt;
@@ -30,12 +32,13 @@ struct TreeRestore {
     retention_ms: u64,
 }
 
-/// The trees continue `above` this revision too.
+/// Loads the selected trees, from the checkpoint on.
 pub(super) async fn restore_trees(
-    (chain, contents): (&[StoredBackup], &RestoreContents),
-    client: &Client,
-    above: Option<u64>,
-    run: &RestoreOwnershipClaim,
+    chain: &[StoredBackup],
+    contents: &RestoreContents,
+    selection: &LoadSelection,
+    ActiveRestore { client, run, .. }: &ActiveRestore,
+    revisions: &RevisionPlan,
 ) -> Result<(), Error> {
     let Some(space) = contents.tree_space() else { return Ok(()) };
     let (mut entries, mut current) = (contents.excerpts.trees.read_entries(chain)?, None::<TreeRestore>);
@@ -49,21 +52,21 @@ pub(super) async fn restore_trees(
             continue;
         };
         progress.advance(1);
-        if !contents.tree_plan.includes(&place.key) || history.is_history(&place.key) {
+        if !selection.includes_key(trees::SPACE, &place.key) || history.is_history(&place.key) {
             continue;
         }
         let Some((root, rest)) = TreeRoot::split(&place.key) else {
             return Err(foreign_key_error(&place.key));
         };
         if rest.is_empty() {
-            finish(current.take(), (chain, contents), above).await?;
+            finish(current.take(), &chain[0].manifest, revisions).await?;
             let record = RootRecord::decode(&value).ok_or_else(|| foreign_key_error(&place.key))?;
             current = begin(client.tree(root.name())?, record, run, contents).await?;
         } else if let Some(current) = current.as_mut().filter(|it| it.tree.routing_key() == root.key()) {
             current.add_record(batch_bytes_max, root, &place.key, value).await?;
         }
     }
-    finish(current, (chain, contents), above).await
+    finish(current, &chain[0].manifest, revisions).await
 }
 
 /// `None` if the tree is left as it is.
@@ -87,8 +90,13 @@ async fn begin(
     // This also fails if another run has taken over.
     run.save_count(RestoreCounter::TreeLoadId, load).await?;
     // A tree that has a floor records its last revision there when it is cleared.
-    contents.tree_plan.raise_floor(&tree, 0).await?;
-    match tree.begin_load(load, true).await {
+    raise_floor(&tree, 0).await?;
+    match tree.begin_load(load, false).await {
+        Err(TreeError::Refused(TreeRefusal::NotEmpty)) => Err(Error::Failed(format!(
+            "clients have written to the tree {0} since the plan: stop them, discard their keys with `flotilla tree delete {0}`, and \
+             run the same command; or keep their keys by abandoning this restore and repeating it with --into-existing",
+            tree.name()
+        ))),
         Err(TreeError::Refused(TreeRefusal::Loaded)) => Ok(None),
         loader => Ok(Some(TreeRestore {
             loader: loader?,
@@ -101,13 +109,13 @@ async fn begin(
 
 async fn finish(
     restore: Option<TreeRestore>,
-    (chain, contents): (&[StoredBackup], &RestoreContents),
-    above: Option<u64>,
+    manifest: &BackupManifest,
+    revisions: &RevisionPlan,
 ) -> Result<(), Error> {
     let Some(TreeRestore { tree, mut loader, retention_ms, .. }) = restore else { return Ok(()) };
     // This fails if another load has taken over, whose tree must not be raised.
     loader.flush().await?;
-    let revision = contents.tree_plan.first_revision(&tree, &chain[0].manifest, above).await?;
+    let revision = revisions.first_revision(&tree, manifest).await?;
     loader.finish(revision, Some(retention_ms)).await?;
     Ok(())
 }

@@ -1,7 +1,8 @@
 //! Buckets as datasets: how they are listed, compared and restored into a running cluster.
 //!
-//! A bucket's items are its `settings` and its files, each with all its versions. Uploads are no items, because their clients
-//! have gone on since the backup. This code runs in a command, which has no chunk storage and so no [`Objects`](crate::Objects).
+//! A bucket's items are its `settings`, its `access` rules and its files, each with all its versions. Uploads are no items, because
+//! their clients have gone on since the backup. This code runs in a command, which has no chunk storage and so no
+//! [`Objects`](crate::Objects).
 
 mod batch;
 mod bucket_restore;
@@ -22,8 +23,8 @@ use file_restore::FileRestorer;
 use futures_util::future::ready;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use service_host::dataset::{
-    DataFuture, DataStream, DataView, DatasetKind, DatasetRestore, DatasetWriter, Item, ItemClass,
-    ItemFilter, Selection,
+    DataFuture, DataStream, DataView, DatasetKind, DatasetRestore, DatasetWriter, Item, ItemChange,
+    ItemClass, ItemFilter, Selection,
 };
 
 /// The files that are restored at once, and so the most that share a transaction.
@@ -119,8 +120,9 @@ impl DatasetKind for BucketKind {
     }
 
     fn list_items<'a>(&'a self, view: &'a dyn DataView, selection: &'a Selection) -> DataStream<'a, Item> {
-        let settings =
-            stream::once(settings::list_settings(view, selection)).try_filter_map(|item| ready(Ok(item)));
+        let settings = stream::once(settings::list_settings(view, selection))
+            .map_ok(|items| stream::iter(items).map(Ok::<_, Error>))
+            .try_flatten();
         let files = items::list_files(view, selection);
         settings.chain(files).map_err(into_store_error).boxed_local()
     }
@@ -133,13 +135,19 @@ impl DatasetKind for BucketKind {
     ) -> DataStream<'a, Bytes> {
         match item.class {
             ItemClass::Metadata => {
-                stream::once(settings::print_settings(view, dataset).map_err(into_store_error)).boxed_local()
+                stream::once(settings::print_settings(view, dataset, item).map_err(into_store_error))
+                    .boxed_local()
             }
             ItemClass::Contents => items::read_file(view, dataset, &item.name)
                 .map_err(into_store_error)
                 .try_flatten_stream()
                 .boxed_local(),
         }
+    }
+
+    /// A bucket that is created gets its access rules with its `settings`, and any other keeps its own.
+    fn is_left_alone(&self, change: &ItemChange) -> bool {
+        !items::is_file(change) && change.name == settings::ACCESS_ITEM
     }
 
     fn check_restore<'a>(&'a self, restore: &'a DatasetRestore<'a>) -> DataFuture<'a, Vec<String>> {

@@ -51,7 +51,7 @@ fn describe_rules(bucket: &str, value: &[u8]) -> Option<String> {
 }
 
 /// Whether a node below [`CONFIGURATION_LEVEL`] would misread this key.
-pub(crate) fn needs_configuration_level(key: &[u8], value: &[u8]) -> bool {
+fn needs_configuration_level(key: &[u8], value: &[u8]) -> bool {
     names_version(key, value) || is_configured_bucket(key, value) || has_acl(key, value)
 }
 

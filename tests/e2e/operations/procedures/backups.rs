@@ -1,11 +1,10 @@
 //! The procedures of `backup.md`.
 
 use super::installation::{Credentials, Installation};
-use super::kinds::{self, USER_SPACE};
+use super::kinds::USER_SPACE;
 use super::ledger::Ledger;
 use super::nodes;
 use crate::support::{one_node, until, until_some};
-use common::btree::CollectBTree;
 use serde_json::json;
 use std::rc::Rc;
 use tempfile::TempDir;
@@ -49,13 +48,25 @@ pub async fn restore_into_new_cluster(backup: &Backup) {
     backup.ledger.clone().verify_and_write(&target, "restoring an incremental backup").await;
 }
 
-pub async fn restore_named_spaces(backup: &Backup) {
+/// The datasets are compared, and what belongs to none is loaded. What described the present at the backup stays away.
+pub async fn restore_beside_other_data(backup: &Backup) {
     let target = Installation::start(one_node()).await;
-    let spaces = kinds::ALL.iter().flat_map(|kind| kind.spaces()).collect_set();
-    let mut words = vec!["restore", &backup.path];
-    words.extend(spaces.into_iter().flat_map(|space| ["--space", space]));
-    target.command(&words).await;
-    backup.ledger.clone().verify_and_write(&target, "restoring named spaces").await;
+    target.command(&["space", "create", "other"]).await;
+    target.command(&["kv", "put", "k", "v", "--space", "other"]).await;
+    target.command(&["restore", &backup.path, "--into-existing", "--yes"]).await;
+    let exceptions = [
+        "files: the open upload",
+        "routes: {balancer}/drained/",
+        // The ledger reads the history only beside drains.
+        "routes: {balancer}/history/",
+        "rule files: imports/",
+        "rule files: silences/",
+        "topics: the Kafka group",
+        // Their keys have the id of the topic, which is new.
+        "topics: group-charges/",
+    ];
+    backup.ledger.compare_except(&target, "restoring beside other data", &exceptions).await;
+    target.command(&["damage", "list"]).await;
 }
 
 /// A restore runs out of room and is abandoned. That frees its chunks, and hinders neither backups nor the next restore.

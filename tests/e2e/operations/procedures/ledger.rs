@@ -54,9 +54,16 @@ impl Ledger {
 
     /// Checks that the cluster holds exactly what it acknowledged.
     pub async fn compare(&self, installation: &Installation, after: &str) {
+        self.compare_except(installation, after, &[]).await;
+    }
+
+    /// The same, apart from the items whose names begin with one of the `exceptions`.
+    pub async fn compare_except(&self, installation: &Installation, after: &str, exceptions: &[&str]) {
         let found = checksums(installation, |kind| kind.read(installation)).await;
         let items: BTreeSet<&String> = self.checksums.keys().chain(found.keys()).collect_set();
-        let faults = items.into_iter().filter_map(|item| match (self.checksums.get(item), found.get(item)) {
+        let items =
+            items.into_iter().filter(|item| !exceptions.iter().any(|prefix| item.starts_with(*prefix)));
+        let faults = items.filter_map(|item| match (self.checksums.get(item), found.get(item)) {
             (Some(_), None) => Some(format!("{item} is lost")),
             (None, Some(_)) => Some(format!("{item} should not exist")),
             (written, read) => (written != read).then(|| format!("{item} differs")),

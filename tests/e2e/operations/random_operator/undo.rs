@@ -102,7 +102,7 @@ impl<'a> UndoDrill<'a> {
         prefixes.iter().for_each(|(source, copy)| self.expect_restored(source, copy, false));
         self.run_and_check(&format!("{line} --as {new_name}")).await;
 
-        let line = format!("{line} {}", if replaces { "--replace --yes" } else { "--into-existing" });
+        let line = format!("{line} {}", if replaces { "--replace --yes" } else { "--into-existing --yes" });
         let previewed = self.printed_paths(&format!("{line} --dry-run")).await;
         self.check("the dry run").await;
         let before = self.expected.clone();

@@ -1,7 +1,10 @@
 //! Keys and spaces go back while the cluster runs.
 
 use crate::operations::restore::waiting;
-use crate::support::{ChildExt, Cli, ClusterExt, RunExt, in_time, one_node, until};
+use crate::support::{
+    ChildExt, Cli, ClusterExt, RedisConnection, RunExt, assert_file, in_time, one_node, put_file,
+    start_redis, until,
+};
 use client::{Client, Operation, Range, Record, WatchTarget, WritePrecondition};
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,10 +43,11 @@ async fn a_prefix_goes_back_and_nothing_else() {
     let lease = client.lease(Duration::from_secs(600)).await.unwrap();
     client.transaction().put_leased("a/lock", "held", lease.id()).commit().await.unwrap();
     let (before, restore) = (records(&client).await, format!("restore {backup} --prefix a/"));
-    let bulk_preview = cli.text(&format!("restore {backup} --space default --into-existing --dry-run")).await;
-    assert!(bulk_preview.contains("change\tspace default\ta/lock"), "{bulk_preview}");
+    let whole_preview =
+        cli.text(&format!("restore {backup} --space default --into-existing --dry-run")).await;
+    assert!(!whole_preview.contains("a/lock"), "{whole_preview}");
 
-    let totals = cli.json(&format!("{restore} --into-existing")).await["totals"].clone();
+    let totals = cli.json(&format!("{restore} --into-existing --yes")).await["totals"].clone();
     assert_eq!(
         ["created", "changed", "deleted"].map(|verb| totals[verb]["items"].as_u64().unwrap()),
         [1, 1, 0]
@@ -81,7 +85,7 @@ async fn a_watcher_sees_only_the_differences() {
     assert_eq!(seen, ["Delete {a}/later", "Put {a}/end", "Put {a}/gone"]);
 }
 
-/// Without a selection, a deleted space returns, later spaces and schedules go, and a closed space gets its keys and rules back.
+/// Without a selection, a deleted space returns, later spaces and schedules go, and a closed space gets its keys back but stays closed.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_whole_cluster_goes_back() {
     let cluster = Cluster::start(one_node()).await;
@@ -100,9 +104,10 @@ async fn the_whole_cluster_goes_back() {
     cli.run(&format!("restore {backup} --replace --yes")).await.expect(0, &["stay as they are: tokens"]);
     let spaces = cli.json("space list").await.to_string();
     assert!(
-        spaces.contains(r#""keys_max":7"#) && !spaces.contains("later") && !spaces.contains("closed"),
+        spaces.contains(r#""keys_max":7"#) && !spaces.contains("later") && spaces.contains("closed"),
         "{spaces}"
     );
+    cli.expect(0, "space set shut --access full").await;
     assert_eq!([listing(&client.space("lost")).await, listing(&client.space("shut")).await], ["k=old"; 2]);
     let schedules = cli.text("schedule list").await;
     assert!(schedules.contains("earlier") && !schedules.contains("later"), "{schedules}");
@@ -133,6 +138,9 @@ async fn refusals_and_dry_runs_change_nothing() {
         (format!("{latest} --prefix typo/ --replace --yes"), 3, "has nothing for"),
         (format!("{latest} --key k"), 1, "--into-existing"),
         (format!("{latest} --key k --replace"), 2, "--yes"),
+        (format!("{latest} --into-existing"), 2, "space default: 0 created, 1 changed"),
+        (format!("{latest} --space flotilla-trees"), 2, "--tree"),
+        (format!("{latest} --key k --as copies/"), 2, "is a folder"),
         (format!("{latest} --space default --as access --replace --yes"), 1, "access"),
         ("--at latest".to_owned(), 2, "name their folder"),
         (format!("{latest} --dry-run"), 1, "holds keys"),
@@ -158,7 +166,7 @@ async fn a_resumed_restore_keeps_its_point() {
     let second = cli.json(&format!("backup {dated} --dated")).await["folder"].as_str().unwrap().to_owned();
     std::fs::rename(&second, &aside).unwrap();
     let (restore, barrier) =
-        (format!("restore {dated} --at latest --key k --into-existing"), Arc::new(Barrier::new(2)));
+        (format!("restore {dated} --at latest --key k --into-existing --yes"), Arc::new(Barrier::new(2)));
     let node = waiting(&cluster.seeds()[0], "POST /v1/services/pauses", &barrier).await;
     let mut killed = Cli::new(&node).spawn(&restore);
     in_time(barrier.wait()).await;
@@ -168,6 +176,55 @@ async fn a_resumed_restore_keeps_its_point() {
     cli.run(&format!("restore {second} --key k --as copy")).await.expect(1, &["--key k --into-existing"]);
     cli.run(&restore).await.expect(0, &["Resuming with the point of"]);
     assert_eq!(listing(&cluster.client().await).await, "k=first");
+}
+
+/// What clients write after the plan was shown stays, in every kind of dataset. The run fails, and the next one asks again.
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_after_the_plan_stay() {
+    let (cluster, ports) = start_redis(one_node()).await;
+    let client = cluster.client().await;
+    let cli = cluster.cli();
+    let api = cluster.api(1);
+    let backup = cluster.path("backup");
+    cli.expect(0, "tree set shop --retention 1h").await;
+    let tree = client.tree("shop").unwrap();
+    let write = async |name: &str, value: &str| {
+        client.put(name, value).await.unwrap();
+        tree.put(name, value).await.unwrap();
+        put_file(&api, name, value.as_bytes()).await;
+        RedisConnection::open(&ports.address(0)).await.call(&format!("SET {name} {value}")).await;
+    };
+    let expect = async |name: &str, value: &str| {
+        assert_eq!(client.get(name).await.unwrap().unwrap().bytes, value, "{name}");
+        assert_eq!(tree.get(name).await.unwrap().unwrap().value, value, "{name}");
+        assert_file(&api, name, value.as_bytes()).await;
+        assert_eq!(RedisConnection::open(&ports.address(0)).await.call(&format!("GET {name}")).await, value);
+    };
+    for name in ["busy", "quiet"] {
+        write(name, "old").await;
+    }
+    cli.expect(0, &["backup", &backup]).await;
+    for name in ["busy", "quiet"] {
+        write(name, "wrong").await;
+    }
+
+    let barrier = Arc::new(Barrier::new(2));
+    let delayed = Cli::new(&waiting(&cluster.seeds()[0], "POST /v1/services/pauses", &barrier).await);
+    let restore = format!("restore {backup} --replace");
+    let confirmed = format!("{restore} --yes");
+    let (failed, ()) = tokio::join!(delayed.run(&confirmed), async {
+        in_time(barrier.wait()).await;
+        write("busy", "later").await;
+        write("added", "later").await;
+        barrier.wait().await;
+    });
+    failed.expect(1, &["since the plan stay, such as busy"]);
+    cli.expect(2, &restore).await;
+    for (name, value) in [("quiet", "old"), ("busy", "later"), ("added", "later")] {
+        expect(name, value).await;
+    }
+    cli.expect(0, &confirmed).await;
+    expect("busy", "old").await;
 }
 
 /// A run that sleeps while another finishes its restore writes nothing when it wakes.

@@ -163,7 +163,7 @@ async fn level_2_restores_in_whole_and_in_part() {
         SampleItem("--redis-db", "0", "person", "1815"),
     ];
     let (whole, parts) = inspect_and_restore(2, &samples).await;
-    parts.cli.expect(0, &["restore", BACKUP, "--space", "pubsub", "--into-existing", "--yes"]).await;
+    parts.cli.expect(0, &["restore", BACKUP, "--into-existing", "--paused", "--yes"]).await;
     for node in [whole, parts] {
         assert_eq!(node.cli.text("sub bills --from 1 --count 2").await, "bill 1\nbill 2\n");
     }

@@ -44,14 +44,14 @@ async fn a_part_leaves_no_automation_paused() {
         .await;
     run_all(&cluster, &format!("backup {backup}; topic produce same new")).await;
     run_all(&cluster, "topic config other retention.ms=7200000; topic produce other new").await;
-    let restore = format!("restore {backup} --into-existing --topic");
+    let restore = format!("restore {backup} --into-existing --yes --topic");
     cli.expect(0, &format!("{restore} same")).await;
     cli.run(&format!("{restore} other")).await.expect(1, &["--paused", "topic-retention"]);
     assert_eq!(cli.json("automation list").await["pauses"], json!([]));
     cli.run(&format!("{restore} other --paused")).await.expect(0, &["Automations stay paused"]);
 }
 
-/// What changes in an automation's space after the comparison, but before the pause, goes back too.
+/// What changes in an automation's space after the comparison, but before the pause, gets a plan of its own.
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_before_the_pause_go_back() {
     let cluster = Cluster::start(one_node()).await;
@@ -67,7 +67,7 @@ async fn changes_before_the_pause_go_back() {
         schedule.expect(0, "create later --every 1d -- true").await;
         barrier.wait().await;
     });
-    ended.expect(0, &[]);
+    ended.expect(0, &["Its new plan"]);
     let schedules = cli.text("schedule list").await;
     assert!(schedules.contains("earlier") && !schedules.contains("later"), "{schedules}");
 }

@@ -31,10 +31,9 @@ async fn deleted_keys_of_a_tree_return() {
     assert_eq!(found.state.revision, bad + 2);
 
     owner.expect(3, &["tree", "rewind", "shop", "--to", &good, "--prefix", "typo/", "--yes"]).await;
-    let preview =
-        cli.text(&format!("restore {backup} --space flotilla-trees --into-existing --dry-run")).await;
-    assert!(preview.contains("delete\ttree shop\tc/1") && !preview.contains("{shop}"), "{preview}");
-    cli.text(&["restore", &backup, "--tree", "shop", "--into-existing"]).await;
+    let preview = cli.text(&format!("restore {backup} --into-existing --dry-run")).await;
+    assert!(preview.contains("create\ttree shop\tb/1") && !preview.contains("c/1"), "{preview}");
+    cli.text(&["restore", &backup, "--into-existing"]).await;
     let merged = tree.range(KeyRange::ALL, Default::default()).await.unwrap();
     assert_eq!(Vec::from_iter(merged.entries.into_iter().map(|it| it.key)), ["a/1", "b/1", "c/1"]);
     assert_eq!(merged.state.compacted, found.state.compacted);

@@ -1,7 +1,6 @@
 //! Expands selectors over kinds whose datasets are bare names.
 
 use super::*;
-use crate::datasets::kinds::SPACE;
 use crate::kinds::{names_blobs, spaces_naming_blobs};
 use crate::observer::Silent;
 use applications::{Application, DIRECTORY_KEY};
@@ -150,6 +149,28 @@ async fn overlaps_are_removed() {
     assert_eq!(expand(&selectors[..1], Some("/z"), &both, &both).await, "shop/a>shop/z");
     assert_eq!(expand(&selectors[..1], Some(""), &both, &both).await, "--as is empty");
     assert!(expand(&selectors, Some("z"), &both, &both).await.contains("exactly one"));
+}
+
+/// `--as` refuses a name of another shape than the source, and a prefix that includes the source.
+#[tokio::test]
+async fn a_new_name_has_the_shape_of_the_old() {
+    let both = view(&[], "bucket:shop");
+    let prefix = |kind, prefix: &str| select(kind, "shop", ItemFilter::Prefix(prefix.into()));
+    for (selector, name, expected) in [
+        (prefix(BUCKET, "img/"), "old/", "shopimg/>shopold/"),
+        (prefix(BUCKET, "img/"), "img/old/", "shopimg/>shopimg/old/"),
+        (prefix(BUCKET, "img/"), "old", "separator"),
+        (prefix(BUCKET, "img/"), "old-", "separator"),
+        (prefix(BUCKET, "img"), "old/", "separator"),
+        (prefix(SPACE, "cart:"), "old-", "shopcart:>shopold-"),
+        (prefix(SPACE, "carts/"), "cart", "separator"),
+        (prefix(SPACE, "carts"), "cart", "includes carts itself"),
+        (prefix(SPACE, "a/b/"), "a/", "includes a/b/ itself"),
+        (select(BUCKET, "shop", ItemFilter::Exact("a.png".into())), "copies/", "is a folder"),
+    ] {
+        let found = expand(&[selector], Some(name), &both, &both).await;
+        assert!(found.contains(expected), "{name}: {found}");
+    }
 }
 
 /// One empty selector is refused by name, with the closest names first.

@@ -2,18 +2,20 @@
 
 use crate::datasets::kinds::REDIS_DATABASE;
 use crate::datasets::ownership::ApplicationRecords;
-use crate::datasets::selector::{Selector, SelectorSet};
+use crate::datasets::selector::Selector;
 use crate::error::Error;
 use crate::observer::Observer;
+use crate::restore::options::RestoreOptions;
 use service_host::dataset::{DataView, ItemFilter};
 
 /// Says what to do about each selected application that was deleted or created since the backup, and whose database `--as` names.
 pub(super) async fn warn_of_changed_applications(
-    set: &SelectorSet,
+    options: &RestoreOptions,
     backup: &dyn DataView,
     cluster: &dyn DataView,
     observer: &dyn Observer,
 ) -> Result<(), Error> {
+    let set = &options.selectors;
     let (before, after) = (ApplicationRecords::read(backup).await?, ApplicationRecords::read(cluster).await?);
     if let ([Selector::Dataset { kind, selection }], Some(database)) = (&set.selectors[..], &set.new_name)
         && *kind == REDIS_DATABASE
@@ -34,7 +36,10 @@ pub(super) async fn warn_of_changed_applications(
             ));
         }
     }
-    for name in after.names().iter().filter(|name| is_whole && after.is_live(name) && !before.is_live(name)) {
+    let deletes_later = is_whole && options.replaces;
+    for name in
+        after.names().iter().filter(|name| deletes_later && after.is_live(name) && !before.is_live(name))
+    {
         observer.warn(&format!(
             "the application {name} is newer than the backup, so it loses its data but keeps its token: to spare it, select the \
              others with --app"

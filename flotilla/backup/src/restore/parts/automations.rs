@@ -64,19 +64,10 @@ pub(super) async fn refuse_other_deleting_rules(
     Ok(())
 }
 
-/// Whether an automation may have changed the destination between the comparison and its pause. A topic's retention does not stop.
-pub(super) async fn has_automation(pair: &DatasetPair, cluster: &dyn DataView) -> Result<bool, Error> {
-    for automation in all_automations() {
-        let is_affected = match pair.kind.name() {
-            SpaceKind::NAME => pair.destination.dataset == automation.space,
-            BUCKET => read_own_rule(&automation, pair, cluster, &pair.destination).await?.is_some(),
-            _ => false,
-        };
-        if is_affected {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+/// Whether the destination is a space in which an automation keeps its state.
+pub(super) fn is_space_of_automation(pair: &DatasetPair) -> bool {
+    pair.kind.name() == SpaceKind::NAME
+        && all_automations().iter().any(|it| it.space == pair.destination.dataset)
 }
 
 /// Describes the rule of one `side` of a whole bucket or topic. Both sides get the destination's name, so that they compare.

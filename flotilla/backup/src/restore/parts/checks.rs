@@ -9,14 +9,7 @@ use crate::observer::{Observer, Stage};
 use crate::restore::options::{RestoreOptions, TREE_KIND};
 use common::terminal_escape::escape_line;
 use futures_util::TryStreamExt;
-use proto::FormatLevel;
 use service_host::dataset::{ChangeList, DataView};
-
-pub(super) fn require_level(level: FormatLevel) -> Result<(), Error> {
-    let why = "this restore needs nodes of this release, and `flotilla upgrade finish`; until then, only whole spaces and trees \
-               can be restored, without --replace";
-    if level < FormatLevel::KEY_LIFETIMES { Err(Error::Failed(why.to_owned())) } else { Ok(()) }
-}
 
 /// `--replace` deletes what did not exist at the backup's time, and must not take a gap in the backup for that.
 pub(super) async fn require_complete_backup(

@@ -1,4 +1,4 @@
-//! What belongs to a space beside its keys: its existence, its rules and its sequences.
+//! What belongs to a space beside its keys: its existence and its sequences.
 
 use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT};
 use crate::cluster::connector::{AdminCall, Context};
@@ -34,7 +34,8 @@ impl<'a> PlainSpaceChanges<'a> {
         let pairs = comparison.datasets.iter().map(|dataset| &dataset.pair);
         for pair in pairs.filter(|pair| pair.kind.name() == SpaceKind::NAME) {
             let name = &pair.destination.dataset;
-            let is_deletable = has_own_rules(pair)
+            let is_deletable = pair.destination.items == ItemFilter::All
+                && name != DEFAULT_SPACE
                 && matches!(cluster.roles.role_of(name), SpaceRole::User)
                 && cluster.spaces.iter().any(|space| space.name == *name);
             match manifest.spaces.iter().find(|space| space.name == pair.source.dataset) {
@@ -47,13 +48,8 @@ impl<'a> PlainSpaceChanges<'a> {
     }
 
     /// The spaces that must exist.
-    pub(super) fn destinations(&self) -> Vec<&SpaceJson> {
-        self.restored.iter().map(|(_, space)| space).collect()
-    }
-
-    /// The spaces that get the backup's rules.
-    pub(super) fn whole_destinations(&self) -> Vec<&SpaceJson> {
-        self.restored.iter().filter(|(pair, _)| has_own_rules(pair)).map(|(_, space)| space).collect()
+    pub(super) fn destinations(&self) -> Vec<SpaceJson> {
+        self.restored.iter().map(|(_, space)| space.clone()).collect()
     }
 
     /// Raises each sequence that numbers selected keys.
@@ -85,10 +81,6 @@ impl<'a> PlainSpaceChanges<'a> {
         }
         Ok(())
     }
-}
-
-fn has_own_rules(DatasetPair { destination, .. }: &DatasetPair) -> bool {
-    destination.items == ItemFilter::All && destination.dataset != DEFAULT_SPACE
 }
 
 /// The sequence that must not repeat the numbers of the backup's `sequence`; `None` if no selected key has one.

@@ -7,17 +7,14 @@ use crate::cluster::last_point::fetch_later_point;
 use crate::error::Error;
 use crate::retention::rollback::PINNED;
 
-pub(super) const NO_POINT_NOTE: &str =
+const NO_POINT_NOTE: &str =
     "No later restore point has the data that this replaces, so only a backup of it can undo this restore.\n";
 
 /// Names the last point, if it is later than the backup of `restored_ms`. None is recorded during a restore, so a resumed run finds the same.
-pub(in crate::restore) async fn describe_undo(
-    context: &Context,
-    restored_ms: u64,
-) -> Result<Option<String>, Error> {
-    Ok(fetch_later_point(context, restored_ms).await?.map(|(point, location)| {
+pub(in crate::restore) async fn describe_undo(context: &Context, restored_ms: u64) -> Result<String, Error> {
+    Ok(fetch_later_point(context, restored_ms).await?.map_or(NO_POINT_NOTE.to_owned(), |(point, location)| {
         format!(
-            "To undo this restore, select the same destination with --replace from this point, and trees with --tree. If the point \
+            "To undo this restore, select the same destination with --replace from this point. If the point \
              has nothing there, delete the destination instead. It lacks what was written after {}.\n  {location}\nRetention may remove it, by default after two hours. To keep it, create the file \
              .{point}{PINNED} beside it.\n",
             point.key.format_time()

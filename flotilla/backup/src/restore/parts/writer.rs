@@ -1,6 +1,5 @@
 //! The [`DatasetWriter`] of one run.
 
-use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT};
 use crate::cluster::connector::Context;
 use crate::cluster::space_list::fetch_latest_spaces;
 use crate::datasets::backup_view::BackupView;
@@ -50,7 +49,7 @@ impl<'a> PartWriter<'a> {
             let rules = self.backup.manifest().spaces.iter().find(|space| space.name == source);
             let space = SpaceJson { name: name.to_owned(), ..rules.cloned().unwrap_or_default() };
             let fenced = fence_admin_calls(self.context, self.run);
-            create_space(&AdminClient::new(&fenced, DEFAULT_TIMEOUT), &space).await?;
+            create_space(&fenced, &self.target.client, &space).await?;
             existing.insert(space.name);
         }
         Ok(())

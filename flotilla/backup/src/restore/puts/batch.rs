@@ -15,14 +15,12 @@ const KEY_OVERHEAD_BYTES: usize = 24;
 /// The wait before an unanswered transaction is sent again.
 const RESEND_DELAY: Duration = Duration::from_millis(100);
 
-/// A key as the cluster should get it.
+/// A key as the cluster should get it, unless it exists.
 pub(crate) struct RestoredKey {
     pub(crate) space: Arc<str>,
     pub(crate) key: Vec<u8>,
     pub(crate) value: Vec<u8>,
     pub(crate) ttl: Option<Duration>,
-    /// Whether a key that exists already keeps its value.
-    pub(crate) keeps_existing: bool,
     pub(crate) version_min: u64,
 }
 
@@ -88,7 +86,7 @@ impl FencedBatchWriter {
     }
 
     async fn is_writable(&self, key: &RestoredKey) -> Result<bool, Error> {
-        Ok(!key.keeps_existing || self.client.space(&key.space).get(&key.key).await?.is_none())
+        Ok(self.client.space(&key.space).get(&key.key).await?.is_none())
     }
 
     /// Whether the conditions held.
@@ -96,7 +94,7 @@ impl FencedBatchWriter {
         let began_at = Instant::now();
         loop {
             match self.build_transaction(keys).commit().await {
-                // A node has died, and the cluster's level has no receipts. Writing the same again does no harm.
+                // A node may have died. Writing the same again does no harm.
                 Err(client::Error::Indeterminate { .. })
                     if began_at.elapsed() + RESEND_DELAY < self.timeout => {}
                 result => return Ok(result?.held),
@@ -111,10 +109,8 @@ impl FencedBatchWriter {
             self.client.transaction().space(checkpoint::SPACE).when(&self.fence, WritePrecondition::Present);
         for of_space in keys.chunk_by(|one, next| one.space == next.space) {
             all = all.space(&of_space[0].space);
-            for RestoredKey { key, value, ttl, keeps_existing, .. } in of_space {
-                if *keeps_existing {
-                    all = all.when(key, WritePrecondition::Absent);
-                }
+            for RestoredKey { key, value, ttl, .. } in of_space {
+                all = all.when(key, WritePrecondition::Absent);
                 all = match ttl {
                     Some(ttl) => all.put_for(key, value, *ttl),
                     None => all.put(key, value),

@@ -1,11 +1,10 @@
 //! The bulk load's writes, against a node in this process.
 
 use super::{RestoreWriter, RestoredKey};
-use crate::restore::checkpoint::{self, PreRestoreState, RestoreOwnershipClaim};
+use crate::restore::checkpoint::{self, RestoreIntent, RestoreOwnershipClaim, StoredRestore};
 use client::Client;
 use embedded_node::{EmbeddedNode, EmbeddedNodeOptions};
 use futures_util::future::try_join_all;
-use kvserver::service::SpaceJson;
 use operations::KeyLifetime;
 use std::time::Duration;
 use test_support::TEST_TIMEOUT;
@@ -18,13 +17,12 @@ async fn begin_restore() -> (EmbeddedNode, Client) {
         assert!(status < 300, "{body}");
     }
     let client = node.client.space("default").with_deadline(TEST_TIMEOUT).unwrap();
-    assert!(checkpoint::try_create_checkpoint(&client, "id", &PreRestoreState::default()).await.unwrap());
+    assert!(checkpoint::try_create_checkpoint(&client, "id", &RestoreIntent::default()).await.unwrap());
     (node, client)
 }
 
 async fn take_over(client: &Client) -> RestoreOwnershipClaim {
-    let spaces = [SpaceJson { name: checkpoint::SPACE.to_owned(), ..SpaceJson::default() }];
-    let (.., mut run) = checkpoint::read_checkpoint(client, &spaces).await.unwrap().unwrap();
+    let mut run = StoredRestore::read(client, 1).await.unwrap().unwrap().run;
     run.take_over_restore().await.unwrap();
     run
 }
@@ -35,22 +33,20 @@ fn restored(key: &str) -> RestoredKey {
         key: key.into(),
         value: "backup".into(),
         ttl: None,
-        keeps_existing: true,
         version_min: 1,
     }
 }
 
-/// Each key of a batch keeps its own space, condition, TTL and version, also if others in the batch exist already.
+/// Each key of a batch keeps its own space, TTL and version, also if others in the batch exist already.
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_of_a_batch_are_independent() {
     let (_node, client) = begin_restore().await;
     let names = Vec::from_iter((0..4_000).map(|number| number.to_string()));
-    for name in names.iter().step_by(500).map(String::as_str).chain(["replaced"]) {
+    for name in names.iter().step_by(500) {
         client.put(name, "client").await.unwrap();
     }
     let special = [
         RestoredKey { value: vec![7; 1 << 20], ..restored("large") },
-        RestoredKey { keeps_existing: false, ..restored("replaced") },
         RestoredKey { space: "other".into(), ..restored("0") },
         RestoredKey { ttl: Some(Duration::from_secs(3_600)), version_min: 4, ..restored("numbered") },
     ];
@@ -64,7 +60,6 @@ async fn keys_of_a_batch_are_independent() {
         assert_eq!(value.unwrap().bytes, if number % 500 == 0 { "client" } else { "backup" });
     }
     assert_eq!(client.get("large").await.unwrap().unwrap().bytes.len(), 1 << 20);
-    assert_eq!(client.get("replaced").await.unwrap().unwrap().bytes, "backup");
     assert_eq!(client.space("other").get("0").await.unwrap().unwrap().bytes, "backup");
     assert_eq!(client.get("numbered").await.unwrap().unwrap().version.0, 4);
     assert!(matches!(client.key_lifetime(b"numbered").await, Ok(Some(KeyLifetime::RemainingMs(_)))));

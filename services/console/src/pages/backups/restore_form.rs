@@ -46,7 +46,7 @@ impl RestoreForm<'_> {
                     (text("at", "Time").required().hint("10 minutes ago, latest, or 14:30 in UTC"))
                     (select("kind", "Selection", KINDS))
                     (text("name", "Name").hint("Such as shop, 0 or photos/cat.png"))
-                    (select("mode", "Mode", MODES).hint("For the whole cluster, create and change replaces trees whole, with their newer keys and history: prefer the first mode"))
+                    (select("mode", "Mode", MODES))
                     (text("prefix", "Only this prefix").hint("Optional; alone, in the default space"))
                     (text("key", "Only this key").hint("Optional; alone, in the default space"))
                     (text("as", "Restore as").hint("Optional: another name, prefix or key"))

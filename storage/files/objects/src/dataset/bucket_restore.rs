@@ -1,7 +1,7 @@
 //! Creates, changes and deletes the bucket that a restore writes to, by the protocol of `bucket.rs`.
 
 use super::items::has_any;
-use super::settings::{read_bucket, rename_in_policy};
+use super::settings::{GRANTS, is_access_rule, read_bucket};
 use crate::bucket::{LIFECYCLE, check_empty};
 use crate::commit::{Backoff, Stored};
 use crate::record::{self, BucketRecord, UploadIndexRecord, UploadRecord, UploadState};
@@ -20,7 +20,7 @@ pub(super) struct BucketRestore<'a> {
     target: &'a RestoreTarget,
     name: &'a str,
     key: Vec<u8>,
-    /// The backup's record, adapted to this name and time.
+    /// The backup's record, adapted to this time. That of a copy is private.
     wanted: Option<BucketRecord>,
     /// Whether the backup has selected files, but has lost the record.
     has_orphans: bool,
@@ -33,7 +33,9 @@ impl<'a> BucketRestore<'a> {
         let (backup, source, name) = (restore.backup, restore.source, restore.destination.dataset.as_str());
         let mut wanted = read_bucket(backup, &source.dataset).await?;
         if let Some(bucket) = &mut wanted {
-            rename_in_policy(bucket, &source.dataset, name)?;
+            if source.dataset != name {
+                bucket.attributes.retain(|attribute, _| !GRANTS.contains(&attribute.as_str()));
+            }
             shift_lifecycle(bucket, &target.gap)?;
         }
         let has_orphans = wanted.is_none()
@@ -81,14 +83,15 @@ impl<'a> BucketRestore<'a> {
         if self.is_in_backup() { self.upsert(&|_| {}).await } else { Ok(()) }
     }
 
-    /// Sets the backup's attributes, and removes all others if `replaces`.
+    /// Sets the backup's attributes, and removes all others if `replaces`. A bucket that exists keeps its access rules.
     pub(super) async fn write_settings(&self, replaces: bool) -> Result<(), Error> {
         let Some(wanted) = &self.wanted else { return Ok(()) };
         self.upsert(&|bucket| {
             if replaces {
-                bucket.attributes.clear();
+                bucket.attributes.retain(|attribute, _| is_access_rule(attribute));
             }
-            bucket.attributes.extend(wanted.attributes.clone());
+            let settings = wanted.attributes.clone().into_iter();
+            bucket.attributes.extend(settings.filter(|(attribute, _)| !is_access_rule(attribute)));
         })
         .await
     }

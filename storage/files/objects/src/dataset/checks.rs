@@ -1,14 +1,12 @@
 //! What the restore of a bucket refuses or warns of before it writes.
 
-use super::items::{LatestRecords, has_any, is_file, item_path, refusal, scan_table};
-use super::settings::{POLICY, read_bucket, rename_in_policy};
-use crate::bucket::{CONFIGURATION_LEVEL, LIFECYCLE, QUOTA};
+use super::items::{LatestRecords, has_any, is_file, item_path, refusal};
+use super::settings::{GRANTS, read_bucket};
+use crate::bucket::{LIFECYCLE, QUOTA};
 use crate::lifecycle::ExpiryCandidate;
 use crate::record::BucketRecord;
-use crate::restore::needs_configuration_level;
 use crate::{Bucket, Error, Lifecycle, SPACE, check_bucket_name, keys};
 use futures_util::TryStreamExt;
-use proto::FormatLevel;
 use service_host::dataset::{DatasetRestore, ItemFilter};
 
 /// Returns the warnings.
@@ -20,15 +18,18 @@ pub(super) async fn check_restore(restore: &DatasetRestore<'_>) -> Result<Vec<St
         return Ok(warnings);
     }
     let (existing, is_whole) = (read_bucket(restore.cluster, name).await?, source.items == ItemFilter::All);
-    let mut restored =
+    let restored =
         read_bucket(restore.backup, &source.dataset).await?.filter(|_| is_whole || existing.is_none());
-    if let Some(bucket) = &mut restored {
-        rename_in_policy(bucket, &source.dataset, name)?;
+    let has_grants =
+        |bucket: &BucketRecord| GRANTS.iter().any(|grant| bucket.attributes.contains_key(*grant));
+    if existing.is_none() && source.dataset == name && restored.as_ref().is_some_and(has_grants) {
+        warnings
+            .push(format!("the bucket {name} returns with its ACL and policy, which may make files public"));
     }
-    if !is_level_sufficient(restore, restored.as_ref()).await? {
-        return Err(refusal(format!(
-            "this cluster cannot store the bucket {name} before `flotilla upgrade finish`"
-        )));
+    if existing.as_ref().is_some_and(|bucket| bucket.attributes.contains_key(QUOTA)) {
+        warnings.push(format!(
+            "a restore may exceed the quota of the bucket {name}, which then refuses new files"
+        ));
     }
     match (existing.map(|record| Bucket::new(name, record)), restored) {
         (Some(existing), None) => warnings.extend(check_kept_settings(restore, &existing).await?),
@@ -81,36 +82,11 @@ async fn check_names(restore: &DatasetRestore<'_>) -> Result<bool, Error> {
     Ok(writes)
 }
 
-async fn is_level_sufficient(
-    restore: &DatasetRestore<'_>,
-    restored: Option<&BucketRecord>,
-) -> Result<bool, Error> {
-    if restore.level >= CONFIGURATION_LEVEL {
-        return Ok(true);
-    }
-    for table in [keys::VERSIONS, keys::OBJECTS] {
-        let mut records = scan_table(restore.backup, table, restore.source);
-        while let Some(record) = records.try_next().await? {
-            if needs_configuration_level(&record.key, &record.value) {
-                return Ok(false);
-            }
-        }
-    }
-    let key = keys::bucket(&restore.destination.dataset);
-    Ok(restore.level >= FormatLevel::CHUNKS
-        && restored.is_none_or(|bucket| !needs_configuration_level(&key, &proto::encode(bucket))))
-}
-
 async fn check_kept_settings(restore: &DatasetRestore<'_>, bucket: &Bucket) -> Result<Vec<String>, Error> {
     let (name, mut warnings) = (&bucket.name, check_kept_rules(restore, bucket).await?);
     if bucket.versioning().is_none() && has_any(restore.backup, keys::VERSIONS, restore.source).await? {
         warnings
             .push(format!("the bucket {name} has no versioning, but the restored files keep their versions"));
-    }
-    if bucket.attributes.contains_key(QUOTA) {
-        warnings.push(format!(
-            "a restore may exceed the quota of the bucket {name}, which then refuses new files"
-        ));
     }
     Ok(warnings)
 }
@@ -122,17 +98,6 @@ async fn check_changed_settings(
 ) -> Result<Vec<String>, Error> {
     let (name, restored) = (&existing.name, Bucket::new(&existing.name, restored));
     let mut warnings = Vec::new();
-    for attribute in ["acl", POLICY] {
-        if restored
-            .attributes
-            .get(attribute)
-            .is_some_and(|value| existing.attributes.get(attribute) != Some(value))
-        {
-            warnings.push(format!(
-                "the bucket {name} gets the backup's {attribute}, which may make files public"
-            ));
-        }
-    }
     if restore.replaces {
         return Ok(warnings);
     }

@@ -8,19 +8,19 @@
 
 use super::batch::{FileWrite, STEP_VERSIONS_MAX, WriteBatcher};
 use super::file_edit::{FileEdit, remove_version};
-use super::items::{LatestRecords, comparable_version, item_path};
+use super::items::{LatestRecords, comparable_version, item_path, without_acl};
 use crate::commit::{Backoff, Stored};
 use crate::data_kind::into_store_error;
 use crate::history::StoredVersion;
 use crate::lifecycle::ExpiryCandidate;
 use crate::record::{self, ObjectContent, ObjectRecord, VersionRecord};
-use crate::{Error, Lifecycle, ObjectPath, SPACE, keys};
+use crate::{Attributes, Error, Lifecycle, ObjectPath, SPACE, keys};
 use chunks::Blob;
 use client::{Client, Range};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use service_host::dataset::{DatasetRestore, DatasetWriter, ItemChange};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 /// The parts of one object, and the versions of one file, that are copied at once.
@@ -48,6 +48,8 @@ struct FileRestoreJob<'a> {
     /// `None` if the backup lacks the file.
     source: Option<ObjectPath>,
     destination: ObjectPath,
+    /// Whether the restored objects lose their ACLs: they are copies, or the file is private in the cluster.
+    is_private: Cell<bool>,
     /// Copies of the backup's blobs that no key owns yet, so that a conflict does not repeat the transfer.
     unowned_copies: RefCell<BTreeMap<Blob, Blob>>,
 }
@@ -66,6 +68,7 @@ impl FileRestorer<'_> {
             files: self,
             source: source.transpose()?,
             destination: item_path(&self.restore.destination.dataset, &change.name)?,
+            is_private: Cell::new(self.restore.source != self.restore.destination),
             unowned_copies: RefCell::default(),
         };
         job.run().await.map_err(|error| {
@@ -95,6 +98,10 @@ impl FileRestoreJob<'_> {
     /// Steps 1 and 2. Returns false if they need another attempt.
     async fn try_switch(&self, wanted: &LatestRecords) -> Result<bool, Error> {
         let mut edit = FileEdit::begin(self.files.client, &self.destination).await?;
+        if edit.current.as_ref().is_some_and(|it| !it.attributes.headers.contains_key(Attributes::ACL_HEADER))
+        {
+            self.is_private.set(true);
+        }
         if !self.files.restore.replaces && self.has_versions_to_keep(&edit, wanted) {
             return self.switch_keeping_versions(edit, wanted).await;
         }
@@ -209,8 +216,10 @@ impl FileRestoreJob<'_> {
             return self.switch(edit, wanted).await;
         }
         let Some(object) = wanted.current() else { return Ok(true) };
-        let is_equal =
-            |it: &ObjectRecord| it.info.version == object.info.version && it.attributes == object.attributes;
+        let is_equal = |it: &ObjectRecord| {
+            it.info.version == object.info.version
+                && without_acl(&it.attributes) == without_acl(&object.attributes)
+        };
         if !is_backup_newer
             && edit.current.as_ref().is_some_and(is_equal)
             && let Some(latest) = edit.load_version(edit.head.latest).await?
@@ -293,6 +302,9 @@ impl FileRestoreJob<'_> {
 
     async fn copy_object(&self, object: &ObjectRecord) -> Result<ObjectRecord, Error> {
         let mut copy = object.clone();
+        if self.is_private.get() {
+            copy.attributes = without_acl(&copy.attributes);
+        }
         if self.files.shifts_times {
             copy.info.modified_ms = self.files.writer.target().gap.shift_unix_ms(copy.info.modified_ms);
         }

@@ -1,7 +1,7 @@
 //! Finds files in a backup or a cluster. A file whose bucket's record is lost is listed too, so that it can be rescued.
 
 use crate::record::{self, ObjectContent, ObjectRecord, VersionRecord};
-use crate::{Error, ObjectPath, SPACE, keys};
+use crate::{Attributes, Error, ObjectPath, SPACE, keys};
 use bytes::Bytes;
 use futures_util::future::ready;
 use futures_util::{Stream, StreamExt, TryFutureExt, TryStreamExt, stream};
@@ -76,11 +76,7 @@ pub(super) fn key_prefix(table: &str, selection: &Selection) -> Vec<u8> {
 }
 
 /// The selected keys of a table.
-pub(super) fn scan_table<'a>(
-    view: &'a dyn DataView,
-    table: &str,
-    selection: &Selection,
-) -> DataStream<'a, ViewRecord> {
+fn scan_table<'a>(view: &'a dyn DataView, table: &str, selection: &Selection) -> DataStream<'a, ViewRecord> {
     let prefix = key_prefix(table, selection);
     match selection.items {
         // This is no bucket, and its prefix would select a folder of one.
@@ -137,14 +133,21 @@ pub(super) async fn read_file<'a>(
     Ok(pieces.boxed_local())
 }
 
-/// An encoding of all that a restore preserves of an object: not the ids of its blobs, nor its time. `info.version`
-/// identifies the write.
+/// An encoding of all that a restore preserves of an object: not the ids of its blobs, its time or its ACL.
+/// `info.version` identifies the write.
 fn comparable_object(object: &ObjectRecord) -> Vec<u8> {
     let mut info = object.info.clone();
     info.modified_ms = 0;
     let parts =
         Vec::from_iter(object.content.extents().iter().map(|extent| (extent.length(), &extent.checksum)));
-    proto::encode(&(info, &object.attributes, parts))
+    proto::encode(&(info, without_acl(&object.attributes), parts))
+}
+
+/// The attributes of a private object.
+pub(super) fn without_acl(attributes: &Attributes) -> Attributes {
+    let mut attributes = attributes.clone();
+    attributes.headers.remove(Attributes::ACL_HEADER);
+    attributes
 }
 
 /// As [`comparable_object`].

@@ -1,4 +1,6 @@
-//! A bucket's attributes as the item `settings`.
+//! A bucket's attributes as the items `settings` and `access`.
+//!
+//! A restore never writes `access` to a bucket that exists: somebody may have closed the bucket since the backup, for a reason.
 
 use crate::bucket::{LIFECYCLE, QUOTA};
 use crate::record::{self, BucketRecord};
@@ -7,39 +9,55 @@ use bytes::Bytes;
 use service_host::dataset::{DataView, Item, ItemClass, ItemFilter, Selection};
 use sha2::{Digest, Sha256};
 
-/// The attribute that holds S3's policy document, which is valid only for the bucket that it names.
-pub(super) const POLICY: &str = "policy";
+/// The attributes that can open a bucket to the public. A copy gets neither.
+pub(super) const GRANTS: [&str; 2] = ["acl", "policy"];
+
+/// The other attributes that decide who may use a bucket, and how much of it.
+const RESTRICTIONS: [&str; 4] = ["cors", "ownership", "public-access-block", QUOTA];
+
+/// The name of the item that has both.
+pub(super) const ACCESS_ITEM: &[u8] = b"access";
+
+/// Whether the attribute belongs to the item `access`.
+pub(super) fn is_access_rule(attribute: &str) -> bool {
+    GRANTS.contains(&attribute) || RESTRICTIONS.contains(&attribute)
+}
 
 pub(super) async fn read_bucket(view: &dyn DataView, name: &str) -> Result<Option<BucketRecord>, Error> {
     view.get(SPACE, &keys::bucket(name)).await?.map(|bucket| record::decode(&bucket.value)).transpose()
 }
 
-/// The digest leaves out the bucket's name, its time of creation and the clock of its rules.
-pub(super) async fn list_settings(view: &dyn DataView, selection: &Selection) -> Result<Option<Item>, Error> {
+/// Every bucket has `settings`, and some have `access`. The digests leave out its time of creation and the clock of its rules.
+pub(super) async fn list_settings(view: &dyn DataView, selection: &Selection) -> Result<Vec<Item>, Error> {
     if selection.items != ItemFilter::All {
-        return Ok(None);
+        return Ok(Vec::new());
     }
-    let Some(mut bucket) = read_bucket(view, &selection.dataset).await? else { return Ok(None) };
-    let bytes = bucket.attributes.values().map(|value| value.len() as u64).sum();
-    rename_in_policy(&mut bucket, &selection.dataset, "")?;
+    let Some(mut bucket) = read_bucket(view, &selection.dataset).await? else { return Ok(Vec::new()) };
     if let Some(value) = bucket.attributes.get_mut(LIFECYCLE) {
         let lifecycle: Lifecycle = record::decode(value)?;
         *value = proto::encode(&(lifecycle.rules(), lifecycle.day_ms));
     }
-    Ok(Some(Item {
+    let (access, settings): (Vec<_>, Vec<_>) =
+        bucket.attributes.into_iter().partition(|(attribute, _)| is_access_rule(attribute));
+    let to_item = |name: &[u8], attributes: &Vec<(String, Vec<u8>)>| Item {
         class: ItemClass::Metadata,
-        name: b"settings".to_vec(),
-        bytes,
-        summary: Vec::from_iter(bucket.attributes.keys().map(String::as_str)).join(", "),
-        digest: Sha256::digest(proto::encode(&bucket.attributes)).into(),
+        name: name.to_vec(),
+        bytes: attributes.iter().map(|(_, value)| value.len() as u64).sum(),
+        summary: Vec::from_iter(attributes.iter().map(|(attribute, _)| attribute.as_str())).join(", "),
+        digest: Sha256::digest(proto::encode(attributes)).into(),
         ..Item::default()
-    }))
+    };
+    let mut items = vec![to_item(b"settings", &settings)];
+    items.extend((!access.is_empty()).then(|| to_item(ACCESS_ITEM, &access)));
+    Ok(items)
 }
 
-/// Each attribute with its name. Of lifecycle rules it shows the ids.
-pub(super) async fn print_settings(view: &dyn DataView, name: &str) -> Result<Bytes, Error> {
+/// Each attribute of `item` with its name. Of lifecycle rules it shows the ids.
+pub(super) async fn print_settings(view: &dyn DataView, name: &str, item: &Item) -> Result<Bytes, Error> {
     let mut text = String::new();
-    for (attribute, value) in read_bucket(view, name).await?.ok_or(Error::NoSuchBucket)?.attributes {
+    let mut attributes = read_bucket(view, name).await?.ok_or(Error::NoSuchBucket)?.attributes;
+    attributes.retain(|attribute, _| is_access_rule(attribute) == (item.name == ACCESS_ITEM));
+    for (attribute, value) in attributes {
         let value = match attribute.as_str() {
             QUOTA => record::decode::<u64>(&value)?.to_string(),
             LIFECYCLE => {
@@ -51,15 +69,4 @@ pub(super) async fn print_settings(view: &dyn DataView, name: &str) -> Result<By
         text.push_str(&format!("{attribute}: {value}\n"));
     }
     Ok(text.into())
-}
-
-/// Makes the policy of the bucket `from` apply to the bucket `to`.
-pub(super) fn rename_in_policy(bucket: &mut BucketRecord, from: &str, to: &str) -> Result<(), Error> {
-    let Some(policy) = bucket.attributes.get_mut(POLICY).filter(|_| from != to) else { return Ok(()) };
-    // Printing the document again removes any escapes from the name.
-    let document: serde_json::Value = serde_json::from_slice(policy)
-        .map_err(|error| Error::internal(format!("cannot read the policy of the bucket {from}: {error}")))?;
-    let [from, to] = [from, to].map(|name| format!("\"arn:aws:s3:::{name}"));
-    *policy = document.to_string().replace(&from, &to).into_bytes();
-    Ok(())
 }

@@ -1,13 +1,12 @@
 //! Listings of buckets. Restores are tested with the simulated chunk storage.
 
 use super::BucketKind;
-use super::settings::{POLICY, rename_in_policy};
 use crate::record::{BucketRecord, Extent, ObjectContent, ObjectRecord, VersionRecord};
 use crate::version_id::VersionPosition;
 use crate::{Attributes, ETag, ObjectInfo, ObjectPath, SPACE, keys};
 use bytes::Bytes;
 use chunks::{Blob, CHUNK_BYTES};
-use dataset_testing::{MemoryView, list_sorted};
+use dataset_testing::{MemoryChanges, MemoryView, list_sorted};
 use futures_util::TryStreamExt;
 use service_host::dataset::{DatasetKind, Item, ItemFilter, Selection};
 
@@ -72,19 +71,23 @@ async fn copies_read_and_compare_alike() {
     assert_eq!(pieces.concat(), b"end");
 }
 
-/// A policy follows its bucket's name, however it spells that, and the renamed settings compare as equal.
+/// A listing shows a bucket's access rules, but a restore finds no change in them.
 #[tokio::test]
-async fn a_policy_follows_the_name() {
-    let policy = br#"{"Resource": ["arn:aws:s3:::\u0061bc", "arn:aws:s3:::abc/abc/*"]}"#.to_vec();
-    let mut bucket =
-        BucketRecord { created_ms: 1, is_deleting: false, attributes: [(POLICY.to_owned(), policy)].into() };
-    let mut view = MemoryView::default();
-    view.insert(SPACE, keys::bucket("abc"), proto::encode(&bucket));
-    rename_in_policy(&mut bucket, "abc", "new").unwrap();
-    assert_eq!(bucket.attributes[POLICY], br#"{"Resource":["arn:aws:s3:::new","arn:aws:s3:::new/abc/*"]}"#);
-    view.insert(SPACE, keys::bucket("new"), proto::encode(&bucket));
-    assert_eq!(
-        list(&view, "abc", ItemFilter::All).await[0].digest,
-        list(&view, "new", ItemFilter::All).await[0].digest
-    );
+async fn access_rules_are_listed_but_left_alone() {
+    let [backup, cluster] = ["policy", "quota"].map(|attribute| {
+        let attributes = [(attribute.to_owned(), vec![1])].into();
+        let mut view = MemoryView::default();
+        view.insert(
+            SPACE,
+            keys::bucket("abc"),
+            proto::encode(&BucketRecord { created_ms: 1, is_deleting: false, attributes }),
+        );
+        view
+    });
+    let items = list(&backup, "abc", ItemFilter::All).await;
+    assert_eq!(Vec::from_iter(items.iter().map(|item| item.summary.as_str())), ["policy", ""]);
+    let all = Selection { dataset: "abc".to_owned(), items: ItemFilter::All };
+    let changes =
+        MemoryChanges::compare(&BucketKind::default(), (&backup, &all), (&cluster, &all), true).await;
+    assert_eq!(changes.0, []);
 }

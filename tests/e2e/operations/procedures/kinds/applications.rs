@@ -20,10 +20,6 @@ impl Kind for ApplicationRecords {
         "applications"
     }
 
-    fn spaces(&self) -> &'static [&'static str] {
-        &[SPACE]
-    }
-
     fn format_level(&self) -> u64 {
         5
     }

@@ -15,10 +15,6 @@ impl Kind for Balancer {
         ROUTES.names()
     }
 
-    fn spaces(&self) -> &'static [&'static str] {
-        ROUTES.spaces()
-    }
-
     fn write<'a>(&'a self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items> {
         Box::pin(async move {
             let mut items = ROUTES.write(to, round).await;

@@ -24,10 +24,6 @@ impl Kind for Caches {
         "caches"
     }
 
-    fn spaces(&self) -> &'static [&'static str] {
-        &[SPACE, "redis.settings"]
-    }
-
     fn format_level(&self) -> u64 {
         4
     }

@@ -12,10 +12,6 @@ impl Kind for Certificates {
         &["certificates"]
     }
 
-    fn spaces(&self) -> &'static [&'static str] {
-        &["flotilla-certificates"]
-    }
-
     fn format_level(&self) -> u64 {
         5
     }

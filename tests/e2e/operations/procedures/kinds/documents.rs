@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 
 pub const SCHEDULES: Documents = Documents {
     names: &["schedules"],
-    spaces: &["schedule"],
     write: "PUT /v1/schedule/NAME",
     body: |_, mark| json!({"when": {"every_ms": 365 * 86_400_000_u64}, "do": {"message": {"topic": "ticks", "payload": mark}}}),
     read: "GET /v1/schedule/NAME",
@@ -18,7 +17,6 @@ pub const SCHEDULES: Documents = Documents {
 
 pub const BATCHES: Documents = Documents {
     names: &["batches"],
-    spaces: &["mapreduce", "work"],
     write: "PUT /v1/mapreduce/jobs/NAME",
     body: |_, mark| json!({"map": "lines", "input": ["/in"], "output": mark}),
     read: "GET /v1/mapreduce/jobs/NAME",
@@ -28,7 +26,6 @@ pub const BATCHES: Documents = Documents {
 
 pub const STREAMS: Documents = Documents {
     names: &["streams"],
-    spaces: &["stream", "work"],
     write: "POST /v1/stream/jobs",
     body: |name, mark| json!({"name": name, "source": {"keys": "in/"}, "aggregate": {"n": "count"}, "sink": {"keys": mark}}),
     read: "GET /v1/stream/jobs/NAME",
@@ -38,7 +35,6 @@ pub const STREAMS: Documents = Documents {
 
 pub const SUBSCRIPTIONS: Documents = Documents {
     names: &["subscriptions"],
-    spaces: &["pubsub"],
     write: "PUT /v1/pubsub/settings/NAME",
     body: |_, mark| json!({"count_max": mark}),
     read: "GET /v1/pubsub/settings/NAME",
@@ -51,7 +47,6 @@ pub const UPSTREAMS: [&str; 4] = ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3", "
 
 pub const ROUTES: Documents = Documents {
     names: &["routes"],
-    spaces: &["balancer"],
     write: "PUT /v1/balancer",
     body: |_, mark| {
         let backends = Value::from_iter(UPSTREAMS.map(|address| (address, 1)));
@@ -64,7 +59,6 @@ pub const ROUTES: Documents = Documents {
 
 pub struct Documents {
     names: &'static [&'static str],
-    spaces: &'static [&'static str],
     /// In both requests, `NAME` stands for the round's document. If `read` lacks it, each round replaces the only document.
     write: &'static str,
     read: &'static str,
@@ -90,10 +84,6 @@ impl Documents {
 impl Kind for Documents {
     fn names(&self) -> &'static [&'static str] {
         self.names
-    }
-
-    fn spaces(&self) -> &'static [&'static str] {
-        self.spaces
     }
 
     fn write<'a>(&'a self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items> {

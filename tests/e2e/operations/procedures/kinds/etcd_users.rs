@@ -20,10 +20,6 @@ impl Kind for EtcdUsers {
         &["etcd-users"]
     }
 
-    fn spaces(&self) -> &'static [&'static str] {
-        &["flotilla-etcd"]
-    }
-
     fn format_level(&self) -> u64 {
         5
     }

@@ -23,10 +23,6 @@ impl Kind for Files {
         &["files", "chunks"]
     }
 
-    fn spaces(&self) -> &'static [&'static str] {
-        &["flotilla-files"]
-    }
-
     fn write<'a>(&'a self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items> {
         Box::pin(async move {
             let mut sizes = vec![(format!("small/{round}"), 900), ("overwritten".into(), 9_000)];

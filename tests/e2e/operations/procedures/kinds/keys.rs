@@ -21,10 +21,6 @@ impl Kind for Keys {
         &["keys"]
     }
 
-    fn spaces(&self) -> &'static [&'static str] {
-        &SPACES
-    }
-
     fn write<'a>(&'a self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items> {
         Box::pin(async move {
             if round == 0 {

@@ -19,9 +19,6 @@ pub trait Kind {
         self.names()[0]
     }
 
-    /// The spaces that `restore --space` needs to bring it back.
-    fn spaces(&self) -> &'static [&'static str];
-
     /// The format level that it needs. An upgraded cluster gets its first data in a later round than 0.
     fn format_level(&self) -> u64 {
         3

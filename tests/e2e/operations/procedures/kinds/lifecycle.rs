@@ -19,10 +19,6 @@ impl Kind for LifecycleRules {
         "lifecycle"
     }
 
-    fn spaces(&self) -> &'static [&'static str] {
-        &["flotilla-files"]
-    }
-
     fn format_level(&self) -> u64 {
         4
     }

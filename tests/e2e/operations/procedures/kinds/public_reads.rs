@@ -38,10 +38,6 @@ impl Kind for PublicReads {
         "public reads"
     }
 
-    fn spaces(&self) -> &'static [&'static str] {
-        &["flotilla-files"]
-    }
-
     fn format_level(&self) -> u64 {
         4
     }

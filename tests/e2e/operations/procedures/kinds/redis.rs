@@ -27,10 +27,6 @@ impl Kind for Databases {
         "databases"
     }
 
-    fn spaces(&self) -> &'static [&'static str] {
-        &["redis"]
-    }
-
     fn write<'a>(&'a self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items> {
         Box::pin(async move {
             let key = format!("cart:{round}");

@@ -15,10 +15,6 @@ impl Kind for Rooms {
         &["rooms"]
     }
 
-    fn spaces(&self) -> &'static [&'static str] {
-        &["chat"]
-    }
-
     fn write<'a>(&'a self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items> {
         Box::pin(async move {
             let nick = format!("user{round}");

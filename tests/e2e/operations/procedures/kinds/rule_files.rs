@@ -16,10 +16,6 @@ impl Kind for RuleFiles {
         "rule files"
     }
 
-    fn spaces(&self) -> &'static [&'static str] {
-        &["flotilla-metrics"]
-    }
-
     fn format_level(&self) -> u64 {
         4
     }

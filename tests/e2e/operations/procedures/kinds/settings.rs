@@ -14,10 +14,6 @@ impl Kind for Settings {
         &["settings"]
     }
 
-    fn spaces(&self) -> &'static [&'static str] {
-        &["flotilla-settings"]
-    }
-
     fn format_level(&self) -> u64 {
         4
     }

@@ -17,10 +17,6 @@ impl Kind for Logs {
         &["logs"]
     }
 
-    fn spaces(&self) -> &'static [&'static str] {
-        &[SPACE]
-    }
-
     fn write<'a>(&'a self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items> {
         Box::pin(async move {
             let (mut items, mut lines) = (Items::new(), String::new());
@@ -62,10 +58,6 @@ pub struct Metrics;
 impl Kind for Metrics {
     fn names(&self) -> &'static [&'static str] {
         &["metrics"]
-    }
-
-    fn spaces(&self) -> &'static [&'static str] {
-        &[SPACE]
     }
 
     fn write<'a>(&'a self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items> {

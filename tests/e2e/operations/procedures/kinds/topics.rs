@@ -20,10 +20,6 @@ impl Kind for Topics {
         &["topics"]
     }
 
-    fn spaces(&self) -> &'static [&'static str] {
-        &["flotilla-log"]
-    }
-
     fn write<'a>(&'a self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items> {
         Box::pin(async move {
             if round == 0 {

@@ -21,10 +21,6 @@ impl Kind for Trees {
         &["trees"]
     }
 
-    fn spaces(&self) -> &'static [&'static str] {
-        &["flotilla-trees"]
-    }
-
     fn format_level(&self) -> u64 {
         4
     }

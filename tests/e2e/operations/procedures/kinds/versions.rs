@@ -23,10 +23,6 @@ impl Kind for Versions {
         "versions"
     }
 
-    fn spaces(&self) -> &'static [&'static str] {
-        &["flotilla-files"]
-    }
-
     fn format_level(&self) -> u64 {
         4
     }

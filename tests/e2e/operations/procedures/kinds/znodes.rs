@@ -19,10 +19,6 @@ impl Kind for Znodes {
         "znodes"
     }
 
-    fn spaces(&self) -> &'static [&'static str] {
-        &["flotilla-trees"]
-    }
-
     fn format_level(&self) -> u64 {
         4
     }

@@ -1,0 +1,187 @@
+//! What one restore will do. A dry run and a real run compute it alike, so nothing here may write to the cluster.
+//!
+//! A plan has up to two parts. Empty destinations are [loaded](BulkLoad) without comparing, because all their items are created.
+//! Everything else is [compared](PartRestore) with the cluster. Only the second part can change or delete an item.
+
+use super::checkpoint::{RestoreIntent, StoredRestore, read_checkpoint};
+use super::load::BulkLoad;
+use super::options::{RestoreOptions, RestorePreviewReport};
+use super::origin::find_foreign_origin;
+use super::parts::{PartRestore, describe_undo};
+use super::point::find_source;
+use super::rate_limits::connect_unlimited;
+use super::revisions::RevisionPlan;
+use super::selection::{LoadScope, LoadSelection, occupied_error, require_datasets};
+use crate::automation::rules::RestoredRules;
+use crate::cluster::admin::fetch_level;
+use crate::cluster::connector::Context;
+use crate::error::Error;
+use crate::format::manifest::StoredBackup;
+use crate::observer::Question;
+use crate::points::lookup::open_named_backup;
+use client::Client;
+use proto::FormatLevel;
+
+/// See the module.
+pub(super) struct PlannedRestore<'a> {
+    pub(super) context: &'a Context,
+    pub(super) options: &'a RestoreOptions,
+    pub(super) client: Client,
+    /// The latest backup first.
+    pub(super) chain: Vec<StoredBackup>,
+    /// The checkpoint that an earlier run of this restore has left.
+    pub(super) resumed: Option<StoredRestore>,
+    pub(super) load: Option<BulkLoad<'a>>,
+    pub(super) parts: Option<PartRestore<'a>>,
+    pub(super) revisions: RevisionPlan,
+    scope: LoadScope,
+    /// The rules that return with either part.
+    rules: RestoredRules,
+}
+
+impl<'a> PlannedRestore<'a> {
+    /// Verifies the backup, and refuses what the restore could not finish.
+    pub(super) async fn compute(context: &'a Context, options: &'a RestoreOptions) -> Result<Self, Error> {
+        require_datasets(&options.selectors)?;
+        let folder = find_source(context, options).await?;
+        let chain = open_named_backup(&folder, &*context.observer)?.lock_with_ancestors()?;
+        let manifest = &chain[0].manifest;
+        let client = connect_unlimited(context, options.timeout).await?;
+        require_level(fetch_level(context).await?)?;
+        let resumed = read_checkpoint(&client, context).await?;
+        if let Some(stored) = &resumed {
+            stored.check_same_restore(&options.restore_id(manifest))?;
+        }
+
+        // What an earlier run has begun to load is not empty any more, so a resumed run keeps the first one's choice.
+        let known_scope = match &resumed {
+            Some(stored) => Some(stored.intent.load.clone()),
+            None => can_load_everything(context, options, &chain[0], &client)
+                .await?
+                .then_some(LoadScope::Everything),
+        };
+        let mut parts = None;
+        let mut rules = RestoredRules::new();
+        let mut scope = LoadScope::Everything;
+        if known_scope != Some(LoadScope::Everything) {
+            let mut compared = PartRestore::open(context, options, &client, chain.clone()).await?;
+            scope = match known_scope {
+                Some(scope) => scope,
+                None => {
+                    LoadScope::find_empty_parts(options, &compared.pairs, &compared.backup, &client, context)
+                        .await?
+                }
+            };
+            compared.compare(&scope, resumed.as_ref().map(|stored| &stored.run)).await?;
+            rules = compared.find_rules_to_pause().await?;
+            parts = Some(compared);
+        }
+
+        let mut load = None;
+        if let Some(selection) = scope.to_selection(options, &manifest.spaces) {
+            let prepared = BulkLoad::prepare(context, options, &client, chain.clone(), selection).await?;
+            rules.extend(&prepared.contents.rules);
+            load = Some(prepared);
+        }
+        let revisions = RevisionPlan::new(options, manifest, context, &client).await?;
+        Ok(Self { context, options, client, chain, resumed, load, parts, revisions, scope, rules })
+    }
+
+    /// Whether it loads the whole backup into an empty cluster.
+    pub(super) fn loads_whole_backup(&self) -> bool {
+        self.load.as_ref().is_some_and(|load| load.selection.is_whole)
+    }
+
+    /// Tells the operator what will happen.
+    pub(super) async fn show(&self) -> Result<(), Error> {
+        let observer = &*self.context.observer;
+        let manifest = &self.chain[0].manifest;
+        let mut text = format!("The plan for the backup of {}:\n", manifest.taken);
+        text.extend(self.load.iter().map(|load| load.selection.describe()));
+        if let Some(parts) = &self.parts {
+            let comparison = parts.comparison();
+            text.push_str(&format!("{}  in all: {}\n", comparison.describe_counts(), comparison.totals()));
+        }
+        text.push_str(self.revisions.describe());
+        text.push_str(&self.rules.describe(true));
+        observer.note(&text);
+        if self.overwrites_items() {
+            observer.note(&describe_undo(self.context, manifest.taken_ms).await?);
+            if let Some(origin) = find_foreign_origin(&self.chain[0], &self.client, self.context).await? {
+                observer.warn(&format!(
+                    "this is a backup of another cluster, {origin}: its data replaces this cluster's"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks, unless the plan only creates. `--replace` always asks, so that a script without `--yes` fails at its first use.
+    pub(super) async fn confirm(&self) -> Result<(), Error> {
+        // The trees of a resumed run may be its own, and the first run has asked about any others.
+        let discards_history = self.revisions.discards_history && self.resumed.is_none();
+        if self.options.replaces || self.overwrites_items() || discards_history {
+            self.context.observer.confirm(Question::ReplaceData).await?;
+        }
+        Ok(())
+    }
+
+    /// What later runs must know of this plan.
+    pub(super) fn to_intent(&self) -> RestoreIntent {
+        RestoreIntent {
+            load: self.scope.clone(),
+            paused: self.rules.names(),
+            at: self.options.at.clone(),
+            command: self.options.resume_command(&self.chain[0].folder),
+        }
+    }
+
+    /// Lists the plan item by item. That takes a listing of the loaded datasets, which a real run does without.
+    pub(super) async fn into_preview(self) -> Result<RestorePreviewReport, Error> {
+        let parts = match self.parts {
+            Some(parts) => parts,
+            None => PartRestore::open(self.context, self.options, &self.client, self.chain.clone()).await?,
+        };
+        Ok(RestorePreviewReport {
+            folder: self.chain[0].folder.address.clone(),
+            manifest: self.chain[0].manifest.clone(),
+            expiry_shift_ms: parts.backup_age_ms(),
+            comparison: parts.list_with_loaded(&self.scope).await?,
+        })
+    }
+
+    fn overwrites_items(&self) -> bool {
+        self.parts.as_ref().is_some_and(|parts| parts.comparison().totals().overwrites_items())
+    }
+}
+
+/// Whether the bulk writer can do all that is asked, because the whole destination is empty.
+async fn can_load_everything(
+    context: &Context,
+    options: &RestoreOptions,
+    backup: &StoredBackup,
+    client: &Client,
+) -> Result<bool, Error> {
+    let Some(selection) = LoadSelection::of_request(options, &backup.manifest.spaces) else {
+        return Ok(false);
+    };
+    match selection.find_data(client, context).await? {
+        None => Ok(true),
+        Some(place) if options.is_whole() && !options.into_existing => Err(occupied_error(&place)),
+        // The comparison decides: a tree that has only a history, for example, holds no item.
+        Some(_) => Ok(false),
+    }
+}
+
+/// Below this level, nodes can neither pause automations nor exempt a restore from the rules of spaces.
+fn require_level(level: FormatLevel) -> Result<(), Error> {
+    if level >= FormatLevel::GUARDED_RESTORES {
+        return Ok(());
+    }
+    Err(Error::Failed(format!(
+        "a restore needs a cluster at format level {} or above, and this one is at {}: upgrade its nodes, and run `flotilla upgrade \
+         finish`",
+        FormatLevel::GUARDED_RESTORES.0,
+        level.0
+    )))
+}
