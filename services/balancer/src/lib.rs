@@ -35,7 +35,6 @@ mod limit;
 mod measured_responder;
 mod page;
 mod proxy_protocol;
-mod restore;
 mod route_traffic;
 mod routed_request;
 mod routes;
@@ -118,10 +117,6 @@ impl Service for BalancerService {
     fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
         let why = "the nodes would keep serving its last routes; `flotilla balancer set` with the document {} removes them";
         vec![Box::new(RequiredSpace::new("routes", SPACE, why))]
-    }
-
-    fn restore_plan(&self) -> Option<Box<dyn service_host::RestorePlan>> {
-        Some(Box::new(restore::BalancerRestorePlan::default()))
     }
 
     fn connect_hints(&self) -> Vec<ConnectHint> {

@@ -44,9 +44,7 @@ pub(crate) use membership_api::{heartbeat, join_group, leave_group, sync_group};
 pub(crate) use offset_api::{offset_commit, offset_delete, offset_fetch};
 pub(crate) use quota::charge_offsets;
 pub(crate) use settings::SETTINGS;
-pub(crate) use store::{
-    GroupFence, plan_eviction, require_absent, required_level, restart_retention, routing_key,
-};
+pub(crate) use store::{GroupFence, plan_eviction, require_absent, restart_retention, routing_key};
 
 /// Runs the parsers of subscriptions on any bytes.
 #[cfg(any(debug_assertions, feature = "fuzzing"))]

@@ -96,7 +96,7 @@ impl Service for KafkaService {
     }
 
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
-        Some(Box::new(restore::KafkaRestorePlan::default()))
+        Some(Box::new(restore::KafkaRestorePlan))
     }
 
     fn connect_hints(&self) -> Vec<ConnectHint> {

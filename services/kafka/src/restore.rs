@@ -1,30 +1,17 @@
 //! How consumer groups and transactions are restored.
 
 use crate::SPACE;
-use crate::group::{required_level, restart_retention};
+use crate::group::restart_retention;
 use crate::transaction::DEADLINES;
-use proto::{Error, FormatLevel};
+use proto::Error;
 use service_host::{RestoreGap, RestorePlan, RestoreStage};
 
 /// See the module.
-#[derive(Default)]
-pub(crate) struct KafkaRestorePlan {
-    level: Option<FormatLevel>,
-}
+pub(crate) struct KafkaRestorePlan;
 
 impl RestorePlan for KafkaRestorePlan {
     fn covers(&self, space: &str) -> bool {
         space == SPACE
-    }
-
-    fn collect(&mut self, space: &str, is_restored: bool, key: &[u8], value: &[u8]) {
-        if is_restored && space == SPACE {
-            self.level = self.level.max(required_level(key, value));
-        }
-    }
-
-    fn format_level(&self) -> FormatLevel {
-        self.level.unwrap_or(FormatLevel::FIRST)
     }
 
     /// A deadline starts the abort of a transaction whose producer is gone.

@@ -63,24 +63,6 @@ impl RestorePlan for PubSubRestorePlan {
         space == self.space
     }
 
-    fn partial_restore_warning(
-        &self,
-        has: &dyn Fn(&str) -> bool,
-        writes: &dyn Fn(&str) -> bool,
-    ) -> Option<&'static str> {
-        match (writes(LOG_SPACE), writes(self.space)) {
-            _ if !has(LOG_SPACE) || !has(self.space) => None,
-            (true, false) => Some(
-                "the settings and positions of persistent pub/sub topics are not included: restore --space pubsub afterwards",
-            ),
-            (false, true) => Some(
-                "pub/sub forgets the settings and positions of persistent topics that the cluster lacks: restore --space \
-                 flotilla-log before or with --space pubsub",
-            ),
-            (true, true) | (false, false) => None,
-        }
-    }
-
     fn collect(&mut self, space: &str, is_restored: bool, key: &[u8], value: &[u8]) {
         if is_restored && self.covers(space) {
             self.has_keys |= !key.starts_with(access::TASK_CLAIM_PREFIX.as_bytes());
@@ -148,20 +130,5 @@ mod tests {
         let mut plan = PubSubRestorePlan::new("pubsub");
         plan.collect("pubsub", true, b"pauses/10", b"20");
         assert_eq!(plan.first_records(&(30..40)), [pause_record(&(10..20)), pause_record(&(30..40))]);
-    }
-
-    /// Only a restore that separates pub/sub from its log is warned, and it is told what to restore.
-    #[test]
-    fn pubsub_belongs_with_the_log() {
-        let plan = PubSubRestorePlan::new("pubsub");
-        let warning =
-            |writes: &[&str]| plan.partial_restore_warning(&|_| true, &|space| writes.contains(&space));
-        assert!(warning(&[LOG_SPACE]).unwrap().contains("--space pubsub afterwards"));
-        assert!(warning(&["pubsub"]).unwrap().contains("--space flotilla-log before"));
-        assert_eq!((warning(&["pubsub", LOG_SPACE]), warning(&[])), (None, None));
-        assert_eq!(
-            plan.partial_restore_warning(&|space| space == "pubsub", &|space| space == "pubsub"),
-            None
-        );
     }
 }

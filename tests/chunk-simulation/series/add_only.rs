@@ -2,9 +2,7 @@
 
 use super::{DAY_MS, START_MS, SeriesNodes, labels};
 use proto::FormatLevel;
-use service_host::DataKind;
-use service_segments::SPACE;
-use service_series::{Sample, SampleBatch, Selection, SeriesStore, SeriesStoreConfig};
+use service_series::{Sample, SampleBatch, Selection, SeriesStoreConfig};
 
 impl SeriesNodes {
     async fn append_add_only(&mut self, samples: &[Sample]) {
@@ -42,24 +40,4 @@ async fn samples_are_not_marked_below_level_5() {
     let samples = [1.0, 2.0].map(|value| Sample { time_ms: START_MS, value });
     nodes.append_add_only(&samples).await;
     assert_eq!(nodes.select(Selection::default()).await[0].samples, [samples[1]]);
-}
-
-/// A restore gives no add-only sample to nodes of level 4, whether it is in the journal or in a block.
-#[tokio::test(start_paused = true)]
-async fn a_restore_needs_the_level_of_add_only_samples() {
-    let restore_level = |nodes: &SeriesNodes| {
-        let mut plan = SeriesStore::data_kind().restore_plan().unwrap();
-        for (key, value) in nodes.cluster.keys(SPACE) {
-            plan.collect(SPACE, true, key.as_bytes(), &value);
-        }
-        plan.format_level()
-    };
-    let mut nodes = SeriesNodes::new(1, SeriesStoreConfig::default());
-    let sample = Sample { time_ms: START_MS - DAY_MS, value: 1.0 };
-    nodes.append(vec![(labels(1), sample)]).await;
-    assert_eq!(restore_level(&nodes), FormatLevel::CHUNKS);
-    nodes.append_add_only(&[sample]).await;
-    assert_eq!((nodes.count_keys("/segment/"), restore_level(&nodes)), (0, FormatLevel::ADD_ONLY_SAMPLES));
-    nodes.settle(2).await;
-    assert_eq!(restore_level(&nodes), FormatLevel::ADD_ONLY_SAMPLES);
 }

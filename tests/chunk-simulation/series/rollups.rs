@@ -4,11 +4,10 @@
 use super::{DAY_MS, MINUTE, START_MS, SeriesNodes, age_until_compacted};
 use crate::{SimulatedCluster, run, seeds};
 use proto::FormatLevel;
-use service_host::{DataKind, MemoryClass, RequestMemory};
+use service_host::{MemoryClass, RequestMemory};
 use service_promql::{Matrix, Query, WithWarnings};
-use service_segments::SPACE;
 use service_series::{
-    Labels, MemoryMeter, NAME_LABEL, Sample, Selection, Series, SeriesReader, SeriesStore, SeriesStoreConfig,
+    Labels, MemoryMeter, NAME_LABEL, Sample, Selection, Series, SeriesReader, SeriesStoreConfig,
 };
 
 const MINUTE_MS: i64 = 60_000;
@@ -248,22 +247,6 @@ async fn a_small_node_answers_over_many_days_of_minutes() {
             [1.0; 19 * 24 + 1],
             "{text}"
         );
-    }
-}
-
-/// A cluster whose nodes may be of the previous release must not be given rollups with details by a restore.
-#[tokio::test(start_paused = true)]
-async fn a_restore_needs_the_level_of_its_rollups() {
-    for level in [FormatLevel::CHUNKS, FormatLevel::CLUSTER_SETTINGS] {
-        let data = RollupComparison::new(1, level).await;
-        data.wait_for_width(MINUTE_MS).await;
-        let mut plan = SeriesStore::data_kind().restore_plan().unwrap();
-        data.nodes
-            .cluster
-            .keys(SPACE)
-            .iter()
-            .for_each(|(key, value)| plan.collect(SPACE, true, key.as_bytes(), value));
-        assert_eq!(plan.format_level(), level);
     }
 }
 

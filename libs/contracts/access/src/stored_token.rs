@@ -68,13 +68,6 @@ impl StoredToken {
         (self.record.created_ms, self.edits.unwrap_or(0))
     }
 
-    /// Whether it needs [`FormatLevel::TOKEN_SCOPES`] or [`FormatLevel::ZOOKEEPER_LOGINS`].
-    #[doc(hidden)]
-    pub fn needs_level_5(&self) -> bool {
-        let mut chosen = self.logins.iter().flat_map(|logins| &logins.chosen);
-        !self.scopes.is_empty() || self.edits.is_some() || chosen.any(|it| it.protocol.is_for_zookeeper())
-    }
-
     /// What the token allows.
     pub fn rights(&self) -> TokenRights {
         TokenRights { grant: self.record.grant.clone(), scopes: self.scopes.clone() }
@@ -188,7 +181,7 @@ mod tests {
             let golden = full.replace("kafka", kind);
             let stored: StoredToken = serde_json::from_str(&golden).unwrap();
             assert_eq!(serde_json::to_string(&stored).unwrap(), golden);
-            assert!(stored.needs_level_5() && stored.inherited_logins(&[]).len() == 1);
+            assert_eq!(stored.inherited_logins(&[]).len(), 1);
         }
         for golden in [format!("{{{record}}}"), full] {
             let stored: StoredToken = serde_json::from_str(&golden).unwrap();

@@ -6,8 +6,8 @@ use crate::record::CertificateRecord;
 use crate::store::RECORDS;
 use access::CERTIFICATES_SPACE;
 use futures_util::future::BoxFuture;
-use proto::{Error, FormatLevel, IntoError};
-use service_host::{Automation, CentralKey, DataFinding, DataKind, DataSpace, Host, RestorePlan};
+use proto::{Error, IntoError};
+use service_host::{Automation, CentralKey, DataFinding, DataKind, DataSpace, Host};
 use service_recipes::from_json;
 
 pub(crate) const RENEWAL: Automation = Automation::new("certificate-renewal", CERTIFICATES_SPACE, RECORDS)
@@ -30,10 +30,6 @@ impl DataKind for CertificateData {
         ]
     }
 
-    fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
-        Some(Box::new(CertificateRestorePlan { has_keys: false }))
-    }
-
     fn automations(&self) -> Vec<Automation> {
         vec![RENEWAL]
     }
@@ -53,25 +49,6 @@ impl DataKind for CertificateData {
                 host.shared::<CertificateMirror>().statuses(host).await.map_err(IntoError::into_error)?;
             Ok(statuses.iter().flat_map(certificate_findings).collect())
         })
-    }
-}
-
-/// Keeps the space from clusters whose older nodes would not protect it.
-struct CertificateRestorePlan {
-    has_keys: bool,
-}
-
-impl RestorePlan for CertificateRestorePlan {
-    fn covers(&self, space: &str) -> bool {
-        space == CERTIFICATES_SPACE
-    }
-
-    fn collect(&mut self, space: &str, is_restored: bool, _key: &[u8], _value: &[u8]) {
-        self.has_keys |= is_restored && space == CERTIFICATES_SPACE;
-    }
-
-    fn format_level(&self) -> FormatLevel {
-        if self.has_keys { FormatLevel::VISITOR_CERTIFICATES } else { FormatLevel::FIRST }
     }
 }
 

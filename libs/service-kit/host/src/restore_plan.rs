@@ -1,4 +1,4 @@
-//! What `flotilla restore` must know about keys that the nodes act on: their order, their times, and how they meet the cluster's own.
+//! What a bulk load must know about keys that the nodes act on: their order, their times, and how they meet the cluster's own.
 //!
 //! The nodes keep running during a restore, so a key may be written only when all that it refers to is there:
 //!
@@ -11,7 +11,7 @@
 use chunks::BlobId;
 use client::{Client, Transaction};
 use futures_util::future::BoxFuture;
-use proto::{Error, FormatLevel};
+use proto::Error;
 use std::future::ready;
 use std::ops::Range;
 
@@ -46,12 +46,6 @@ pub trait RestorePlan: Send + Sync + 'static {
         false
     }
 
-    /// For a key outside the stages: a prefix that sorts after it, and whose keys in the cluster are parts of the value that it replaces.
-    /// They are deleted right before it is written. [`merge`](Self::merge) has run by then.
-    fn replaced_prefix(&self, _space: &str, _key: &[u8]) -> Option<Vec<u8>> {
-        None
-    }
-
     /// Moves the times in a key's value from the backup's moment to the restore's.
     ///
     /// # Errors
@@ -66,23 +60,9 @@ pub trait RestorePlan: Send + Sync + 'static {
         Ok(())
     }
 
-    /// A warning if the backup `has` spaces that belong together, and the restore `writes` only some.
-    fn partial_restore_warning(
-        &self,
-        _has: &dyn Fn(&str) -> bool,
-        _writes: &dyn Fn(&str) -> bool,
-    ) -> Option<&'static str> {
-        None
-    }
-
     /// Sees every key of the backup, in any space, before the cluster is contacted. `is_restored` says whether the restore writes
     /// that space.
     fn collect(&mut self, _space: &str, _is_restored: bool, _key: &[u8], _value: &[u8]) {}
-
-    /// The level that a cluster needs for the collected keys.
-    fn format_level(&self) -> FormatLevel {
-        FormatLevel::FIRST
-    }
 
     /// Compares the collected keys with the cluster, and writes nothing.
     fn prepare<'a>(&'a mut self, _client: &'a Client) -> BoxFuture<'a, Result<RestorePreview, Error>> {
@@ -100,8 +80,8 @@ pub trait RestorePlan: Send + Sync + 'static {
     }
 }
 
-/// A group of keys that is complete before the next begins. Each key is written once, in the backup's order. In a space that names
-/// blobs, a key that exists stays, because replacing it would leak its blobs.
+/// A group of keys that is complete before the next begins. Each key is written once, in the backup's order. A key that a client
+/// has written meanwhile stays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum RestoreStage {

@@ -3,22 +3,14 @@
 use crate::data_kind::{DataFinding, DataKind, DataSpace};
 use crate::host::Host;
 use crate::lost_shards::LostShards;
-use crate::restore_plan::RestorePlan;
 use client::Client;
 use client::tree::{Instruction, KeyCounterField, KeyRange, SPACE, TreeCommand, TreeError, TreePhase};
 use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
-use proto::{Error, FormatLevel, IntoError};
+use proto::{Error, IntoError};
 use trees::layout::{TreeRoot, VersionKey};
 
 pub(crate) struct TreeData;
-
-/// It only says which level trees need: the restore loads them itself.
-#[derive(Default)]
-struct TreeRestorePlan {
-    has_trees: bool,
-    has_long_values: bool,
-}
 
 impl DataKind for TreeData {
     fn name(&self) -> &'static str {
@@ -27,10 +19,6 @@ impl DataKind for TreeData {
 
     fn spaces(&self) -> Vec<DataSpace> {
         vec![DataSpace::new(SPACE).required("it holds all trees; `flotilla tree delete` removes one")]
-    }
-
-    fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
-        Some(Box::<TreeRestorePlan>::default())
     }
 
     fn repair_lost_shards<'a>(
@@ -61,29 +49,6 @@ impl DataKind for TreeData {
         key: &'a [u8],
     ) -> BoxFuture<'a, Result<bool, Error>> {
         Box::pin(discard_version(client, key).map_err(IntoError::into_error))
-    }
-}
-
-impl RestorePlan for TreeRestorePlan {
-    fn covers(&self, space: &str) -> bool {
-        space == SPACE
-    }
-
-    fn collect(&mut self, space: &str, is_restored: bool, key: &[u8], _value: &[u8]) {
-        self.has_trees |= is_restored && space == SPACE;
-        self.has_long_values |= is_restored
-            && space == SPACE
-            && TreeRoot::split(key).is_some_and(|(root, _)| root.tail_owner(key).is_some());
-    }
-
-    fn format_level(&self) -> FormatLevel {
-        if self.has_long_values {
-            FormatLevel::TREE_SCRATCH_RECORDS
-        } else if self.has_trees {
-            FormatLevel::TREES
-        } else {
-            FormatLevel::FIRST
-        }
     }
 }
 

@@ -4,21 +4,13 @@ use super::record::{AuthEnabledMarker, UserDirectoryRecord};
 use crate::settings::{EVENTS_PORT, MAIN_PORT};
 use access::etcd::EtcdUserDirectory;
 use access::{ETCD_USERS_SPACE, TokenMode};
-use client::{Client, Consistency};
+use client::Consistency;
 use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
-use proto::{Error, FormatLevel, IntoError};
-use service_host::{CentralKey, DataFinding, DataKind, DataSpace, Host, RestorePlan, RestorePreview};
+use proto::{Error, IntoError};
+use service_host::{CentralKey, DataFinding, DataKind, DataSpace, Host};
 
 pub(crate) struct EtcdUserData;
-
-/// Keeps users from clusters whose older nodes would ignore them, and warns if trees come without them.
-#[derive(Default)]
-struct UserRestorePlan {
-    restores_users: bool,
-    omits_users: bool,
-    restores_trees: bool,
-}
 
 impl DataKind for EtcdUserData {
     fn name(&self) -> &'static str {
@@ -31,10 +23,6 @@ impl DataKind for EtcdUserData {
         let markers =
             [MAIN_PORT.tree, EVENTS_PORT.tree].into_iter().filter_map(EtcdUserDirectory::marker_space);
         std::iter::once(users).chain(markers.map(DataSpace::new)).collect()
-    }
-
-    fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
-        Some(Box::<UserRestorePlan>::default())
     }
 
     fn central_keys(&self) -> Vec<CentralKey> {
@@ -58,35 +46,6 @@ impl DataKind for EtcdUserData {
 
     fn findings<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, Result<Vec<DataFinding>, Error>> {
         Box::pin(find_problems(host).map_err(IntoError::into_error))
-    }
-}
-
-impl RestorePlan for UserRestorePlan {
-    fn covers(&self, space: &str) -> bool {
-        space == ETCD_USERS_SPACE
-    }
-
-    fn collect(&mut self, space: &str, is_restored: bool, _: &[u8], _: &[u8]) {
-        match space {
-            ETCD_USERS_SPACE if is_restored => self.restores_users = true,
-            ETCD_USERS_SPACE => self.omits_users = true,
-            trees::SPACE => self.restores_trees |= is_restored,
-            _ => {}
-        }
-    }
-
-    fn format_level(&self) -> FormatLevel {
-        if self.restores_users { FormatLevel::ETCD_USERS } else { FormatLevel::FIRST }
-    }
-
-    fn prepare<'a>(&'a mut self, _: &'a Client) -> BoxFuture<'a, Result<RestorePreview, Error>> {
-        let mut preview = RestorePreview::default();
-        if self.omits_users && self.restores_trees {
-            preview.warnings.push(format!(
-                "etcd's users and roles are not restored: they are in the space {ETCD_USERS_SPACE}"
-            ));
-        }
-        Box::pin(std::future::ready(Ok(preview)))
     }
 }
 

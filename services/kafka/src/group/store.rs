@@ -2,7 +2,7 @@
 //! so that a heartbeat or a commit can check it without moving the record. Both share a shard with the group's offsets, and
 //! change together, on condition of the old token.
 
-use super::record::{CONSUMER_PROTOCOL_LEVEL, GroupRecord, GroupState};
+use super::record::{GroupRecord, GroupState};
 use super::subscription::{ANY_TOPIC, CONSUMER};
 use crate::SPACE;
 use crate::error_code::ErrorCode;
@@ -32,12 +32,6 @@ pub(crate) fn restart_retention(key: &[u8], value: &mut Vec<u8>, now_ms: u64) ->
         *value = GroupRecord { written_ms: now_ms, ..record }.encode();
     }
     Ok(())
-}
-
-/// The format level that a restored key needs, if it is the record of a group of the consumer protocol.
-pub(crate) fn required_level(key: &[u8], value: &[u8]) -> Option<proto::FormatLevel> {
-    (key.starts_with(RECORDS.as_bytes()) && decode(value).ok()?.consumer.is_some())
-        .then_some(CONSUMER_PROTOCOL_LEVEL)
 }
 
 /// The id of the group that is stored as `value`, and the steps that remove its members, if a restore outdates their positions.
@@ -184,17 +178,6 @@ fn decode(bytes: &[u8]) -> Result<GroupRecord, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// A restore keeps a group's protocol, and only the consumer protocol needs a newer cluster.
-    #[test]
-    fn a_restore_knows_the_level_of_groups() {
-        for (consumer, level) in [(None, None), (Some(Default::default()), Some(CONSUMER_PROTOCOL_LEVEL))] {
-            let (key, mut value) =
-                (routing_key("g"), GroupRecord { consumer, ..GroupRecord::default() }.encode());
-            restart_retention(key.as_bytes(), &mut value, 900).unwrap();
-            assert_eq!(required_level(key.as_bytes(), &value), level);
-        }
-    }
 
     /// A restored group counts as just written, and its fence is left alone.
     #[test]

@@ -25,7 +25,7 @@ pub(crate) const LIFECYCLE: &str = "lifecycle";
 pub(crate) const QUOTA: &str = "quota";
 
 /// The attributes that a node below [`CONFIGURATION_LEVEL`] would ignore.
-pub(crate) const CONFIGURATIONS: [&str; 5] = ["acl", LIFECYCLE, "policy", QUOTA, "versioning"];
+const CONFIGURATIONS: [&str; 5] = ["acl", LIFECYCLE, "policy", QUOTA, "versioning"];
 
 pub(crate) const CONFIGURATION_LEVEL: FormatLevel = FormatLevel::CLUSTER_SETTINGS;
 

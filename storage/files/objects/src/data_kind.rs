@@ -95,10 +95,7 @@ impl DataKind for FileData {
     }
 
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
-        Some(Box::new(FileRestorePlan {
-            expiring_bucket: self.expiring_bucket,
-            level: proto::FormatLevel::FIRST,
-        }))
+        Some(Box::new(FileRestorePlan { expiring_bucket: self.expiring_bucket }))
     }
 
     fn has_passed_blobs_on<'a>(

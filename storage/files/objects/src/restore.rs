@@ -1,9 +1,9 @@
 //! The order in which files are restored, and the times that decide when they expire.
 
-use crate::bucket::{CONFIGURATION_LEVEL, CONFIGURATIONS, LIFECYCLE};
+use crate::bucket::LIFECYCLE;
 use crate::record::{self, BucketRecord, HistoryHead, ObjectRecord, UploadRecord};
-use crate::{Attributes, Lifecycle, SPACE, keys};
-use proto::{Code, Error, FormatLevel};
+use crate::{Lifecycle, SPACE, keys};
+use proto::{Code, Error};
 use service_host::{Automation, RestoreGap, RestorePlan, RestoreStage};
 
 pub(crate) const LIFECYCLE_RULES: Automation =
@@ -13,7 +13,6 @@ pub(crate) const LIFECYCLE_RULES: Automation =
 pub(crate) struct FileRestorePlan {
     /// The bucket whose files expire by their time of modification.
     pub(crate) expiring_bucket: Option<&'static str>,
-    pub(crate) level: FormatLevel,
 }
 
 impl FileRestorePlan {
@@ -50,34 +49,9 @@ fn describe_rules(bucket: &str, value: &[u8]) -> Option<String> {
     record.attributes.contains_key(LIFECYCLE).then(|| format!("the bucket {bucket}"))
 }
 
-/// Whether a node below [`CONFIGURATION_LEVEL`] would misread this key.
-fn needs_configuration_level(key: &[u8], value: &[u8]) -> bool {
-    names_version(key, value) || is_configured_bucket(key, value) || has_acl(key, value)
-}
-
-fn is_configured_bucket(key: &[u8], value: &[u8]) -> bool {
-    let is_configured =
-        |bucket: BucketRecord| CONFIGURATIONS.iter().any(|name| bucket.attributes.contains_key(*name));
-    key.starts_with(keys::BUCKETS.as_bytes()) && record::decode(value).is_ok_and(is_configured)
-}
-
 /// The sequence number of the version that an object's value copies; `None` if the object is unversioned.
 fn sequence_of_copy(value: &[u8]) -> Option<u64> {
     Some(record::decode::<ObjectRecord>(value).ok()?.info.position?.sequence)
-}
-
-/// An earlier release would send the ACL as one of the object's headers.
-fn has_acl(key: &[u8], value: &[u8]) -> bool {
-    let has_acl = |object: ObjectRecord| object.attributes.headers.contains_key(Attributes::ACL_HEADER);
-    key.starts_with(keys::OBJECTS.as_bytes()) && record::decode(value).is_ok_and(has_acl)
-}
-
-/// A completed upload names its version, and may outlive it.
-fn names_version(key: &[u8], value: &[u8]) -> bool {
-    let has_version =
-        |record: UploadRecord| record.upload.completed.is_some_and(|info| info.position.is_some());
-    keys::is_in_history(key)
-        || (key.starts_with(keys::UPLOADS.as_bytes()) && record::decode(value).is_ok_and(has_version))
 }
 
 impl RestorePlan for FileRestorePlan {
@@ -104,16 +78,6 @@ impl RestorePlan for FileRestorePlan {
 
     fn is_outdated(&self, copy: &[u8], head: &[u8]) -> bool {
         record::decode(head).is_ok_and(|head: HistoryHead| sequence_of_copy(copy) < Some(head.latest))
-    }
-
-    fn collect(&mut self, space: &str, is_restored: bool, key: &[u8], value: &[u8]) {
-        if is_restored && space == SPACE && needs_configuration_level(key, value) {
-            self.level = CONFIGURATION_LEVEL;
-        }
-    }
-
-    fn format_level(&self) -> FormatLevel {
-        self.level
     }
 
     fn shift_times(

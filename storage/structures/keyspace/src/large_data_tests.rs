@@ -11,7 +11,6 @@ use crate::restore::RedisRestorePlan;
 use crate::size::{CommitSizeVerdict, total_bytes};
 use crate::unit::{AtomicCommandBatch, ValidatedCommand};
 use bytes::Bytes;
-use proto::FormatLevel;
 use service_host::{BudgetHolder, RequestMemory, RestoreGap, RestorePlan};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -367,7 +366,7 @@ fn restores_know_the_layouts() {
         ("set k ~", 1 << 20, 4),
         ("rpush k ~", 1, 5),
     ] {
-        let (mut store, mut plan, key) =
+        let (mut store, plan, key) =
             (FakeStore::default(), RedisRestorePlan::new("redis"), line.split(' ').nth(1).unwrap());
         store.run_stretched(line, length);
         store.run_stretched(&format!("expire {key} 10"), length);
@@ -379,15 +378,10 @@ fn restores_know_the_layouts() {
                 *value = value.slice_ref(unpinned);
             }
             let mut shifted = value.to_vec();
-            plan.collect("redis", true, key, value);
             plan.shift_times("redis", key, &mut shifted, &RestoreGap::new(0..5_000, 0..0)).unwrap();
             assert_eq!(shifted.len(), value.len());
             *value = shifted.into();
         }
-        assert_eq!(
-            (plan.format_level(), store.run_stretched(&format!("ttl {key}"), length)),
-            (FormatLevel(level), Reply::Integer(15)),
-            "{line}"
-        );
+        assert_eq!(store.run_stretched(&format!("ttl {key}"), length), Reply::Integer(15), "{line}");
     }
 }

@@ -19,7 +19,7 @@ mod recovery;
 mod tests;
 
 pub use ledger::{DeliveryState, ReceiptId};
-pub(crate) use record::{is_paged_receipt, pop_with_receipt};
+pub(crate) use record::pop_with_receipt;
 pub(crate) use recovery::{run_recovery, settle_delivered};
 
 use crate::engine::CommandEngine;

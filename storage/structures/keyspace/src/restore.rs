@@ -1,46 +1,23 @@
-//! Restored Redis keys keep their remaining TTL, which their heads store as a deadline in cluster time. They replace the cluster's
-//! keys of the same name whole.
-
-mod later_items;
+//! Restored Redis keys keep their remaining TTL, which their heads store as a deadline in cluster time.
 
 use crate::field_deadlines::shift_field_deadlines;
-use crate::functions::catalog::CATALOG_KEY;
-use crate::head::{
-    KeyHeadRecord, STRING_PAGES, StringOrCollection, from_letter, may_have_field_deadlines, split_long_key,
-};
-use crate::key_layout::{decode_head_key, is_redis_head, split_item_key};
-use crate::member_key::LONG_NAMES;
-use crate::overflow_ref::PARTS;
-use crate::receipts::is_paged_receipt;
-use crate::settings::SETTINGS_SPACE_SUFFIX;
-use futures_util::future::BoxFuture;
-use later_items::RestoredItems;
+use crate::head::{KeyHeadRecord, StringOrCollection, from_letter, may_have_field_deadlines, split_long_key};
+use crate::key_layout::{decode_head_key, is_redis_head};
 use operations::structure::is_pinned;
-use proto::{Error, FormatLevel, IntoError};
-use service_host::{RestoreGap, RestorePlan, RestoreTarget};
+use proto::Error;
+use service_host::{RestoreGap, RestorePlan};
 
 /// The plan for the databases of the service `name`.
 pub struct RedisRestorePlan {
     name: &'static str,
     /// Whether the spaces `NAME.1`, `NAME.2` and so on are its databases too.
     has_numbered_spaces: bool,
-    needs_level_4: bool,
-    has_paged_receipts: bool,
-    has_pinned_heads: bool,
-    items: RestoredItems,
 }
 
 impl RedisRestorePlan {
     /// The service's `name` is also the space of database 0.
     pub fn new(name: &'static str) -> Self {
-        Self {
-            name,
-            has_numbered_spaces: true,
-            needs_level_4: false,
-            has_paged_receipts: false,
-            has_pinned_heads: false,
-            items: RestoredItems::default(),
-        }
+        Self { name, has_numbered_spaces: true }
     }
 
     /// For a service that keeps its data in an [`InProcessRedisClient`](crate::InProcessRedisClient), which has one database.
@@ -55,52 +32,6 @@ impl RestorePlan for RedisRestorePlan {
         space
             .strip_prefix(self.name)
             .is_some_and(|suffix| suffix.is_empty() || (self.has_numbered_spaces && is_database(suffix)))
-    }
-
-    fn collect(&mut self, space: &str, is_restored: bool, key: &[u8], value: &[u8]) {
-        if is_restored && self.covers(space) {
-            self.items.add(space, key, value);
-            self.has_paged_receipts |= is_paged_receipt(key);
-            self.has_pinned_heads |= is_pinned(value) && is_redis_head(key);
-        }
-        self.needs_level_4 |= is_restored
-            && self.has_numbered_spaces
-            && space.strip_prefix(self.name) == Some(SETTINGS_SPACE_SUFFIX);
-        self.needs_level_4 |= is_restored
-            && self.covers(space)
-            && match split_item_key(key) {
-                Some((.., name)) => matches!(name, [STRING_PAGES | LONG_NAMES | PARTS, ..]),
-                None if key == CATALOG_KEY => true,
-                None => {
-                    is_redis_head(key) && (split_long_key(value).is_some() || may_have_field_deadlines(value))
-                }
-            };
-    }
-
-    fn format_level(&self) -> FormatLevel {
-        if self.has_pinned_heads {
-            FormatLevel::TYPED_WRITES
-        } else if self.has_paged_receipts {
-            FormatLevel::PAGED_RECEIPTS
-        } else if self.needs_level_4 {
-            FormatLevel::LARGE_REDIS_DATA
-        } else {
-            FormatLevel::FIRST
-        }
-    }
-
-    fn merge<'a>(&'a self, target: &'a RestoreTarget) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async move {
-            if target.is_new {
-                Ok(())
-            } else {
-                self.items.find_grown(&target.client).await.map_err(IntoError::into_error)
-            }
-        })
-    }
-
-    fn replaced_prefix(&self, space: &str, key: &[u8]) -> Option<Vec<u8>> {
-        self.items.grown_prefix(space, key)
     }
 
     fn shift_times(

@@ -1,14 +1,14 @@
 //! A store in the lifecycle of stored data: each manifest owns the blob of its segment, from its commit to its removal.
 
 use crate::keys::{SPACE, StoreKeys};
-use crate::restore::{LevelReader, StoreRestorePlan};
+use crate::restore::StoreRestorePlan;
 use crate::segment::Segment;
 use crate::snapshot::skip_lost_sequences;
 use crate::store::SegmentStore;
 use chunks::Blob;
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
-use proto::{Error, FormatLevel};
+use proto::Error;
 use service_host::{CentralKey, DamagedKey, DataKind, DataSpace, Host, RestorePlan};
 use std::ops::RangeInclusive;
 
@@ -22,8 +22,6 @@ pub struct SegmentData {
     root: String,
     manifest_prefix: String,
     describe_summary: SummaryDescriber,
-    summary_level: LevelReader,
-    entry_level: Option<LevelReader>,
     spaces: Vec<DataSpace>,
 }
 
@@ -32,28 +30,7 @@ impl SegmentData {
     pub fn new(name: &'static str, describe_summary: SummaryDescriber) -> Self {
         let spaces = vec![DataSpace::new(SPACE).naming_blobs()];
         let keys = StoreKeys::new(name);
-        let summary_level = |_: &[u8]| FormatLevel::CHUNKS;
-        Self {
-            name,
-            manifest_prefix: keys.segments(),
-            root: keys.root,
-            describe_summary,
-            summary_level,
-            entry_level: None,
-            spaces,
-        }
-    }
-
-    /// Sets how a segment's summary shows the level that a cluster needs to restore it.
-    #[must_use]
-    pub fn with_summary_level(self, summary_level: fn(&[u8]) -> FormatLevel) -> Self {
-        Self { summary_level, ..self }
-    }
-
-    /// Sets how the payloads of a journal entry show the level that a cluster needs to restore it.
-    #[must_use]
-    pub fn with_entry_level(self, entry_level: fn(&[u8]) -> FormatLevel) -> Self {
-        Self { entry_level: Some(entry_level), ..self }
+        Self { name, manifest_prefix: keys.segments(), root: keys.root, describe_summary, spaces }
     }
 
     /// Adds a space that the store's service keeps other keys in.
@@ -101,7 +78,7 @@ impl DataKind for SegmentData {
     }
 
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
-        Some(Box::new(StoreRestorePlan::new(self.name, self.summary_level, self.entry_level)))
+        Some(Box::new(StoreRestorePlan::new(self.name)))
     }
 
     /// A manifest never changes, so it is unchanged as long as it exists.

@@ -19,7 +19,7 @@ use client::{Client, Consistency, Transaction};
 use common::sort::SortIndirect;
 use futures_util::future::BoxFuture;
 use progress::RestoreProgress;
-use proto::{Code, Error, FormatLevel, IntoError};
+use proto::{Code, Error, IntoError};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use service_host::{RestoreGap, RestorePlan, RestorePreview, RestoreTarget};
@@ -228,31 +228,14 @@ impl StoreBackup {
     }
 }
 
-/// Finds the format level that stored bytes need.
-pub(crate) type LevelReader = fn(&[u8]) -> FormatLevel;
-
 /// Restores one store, unless that would repeat data of the cluster.
 pub(crate) struct StoreRestorePlan {
     backup: StoreBackup,
-    summary_level: LevelReader,
-    entry_level: Option<LevelReader>,
 }
 
 impl StoreRestorePlan {
-    pub(crate) fn new(
-        name: &'static str,
-        summary_level: LevelReader,
-        entry_level: Option<LevelReader>,
-    ) -> Self {
-        Self { backup: StoreBackup::new(name), summary_level, entry_level }
-    }
-
-    fn journal_level(&self) -> Option<FormatLevel> {
-        let (entry_level, entries) = (self.entry_level?, self.backup.unsealed_entries().ok()?);
-        let payloads = entries
-            .into_iter()
-            .filter_map(|value| JournalEntry::decode(b"journal", value).ok()?.decompress().ok());
-        payloads.map(|payloads| entry_level(&payloads)).max()
+    pub(crate) fn new(name: &'static str) -> Self {
+        Self { backup: StoreBackup::new(name) }
     }
 }
 
@@ -269,14 +252,6 @@ impl RestorePlan for StoreRestorePlan {
         if is_restored && self.covers(space) {
             self.backup.add(key, value);
         }
-    }
-
-    /// A manifest that is unreadable fails the restore when its blob is looked up.
-    fn format_level(&self) -> FormatLevel {
-        let manifests = self.backup.records_with_prefix(self.backup.keys.segments());
-        let segments = manifests.filter_map(|(key, value)| Segment::decode(key, value).ok());
-        let levels = segments.map(|segment| (self.summary_level)(&segment.summary));
-        levels.chain(self.journal_level()).max().unwrap_or(FormatLevel::FIRST)
     }
 
     fn prepare<'a>(&'a mut self, client: &'a Client) -> BoxFuture<'a, Result<RestorePreview, Error>> {

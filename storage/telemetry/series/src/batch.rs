@@ -7,7 +7,7 @@
 use crate::labels::{Labels, write_key};
 use crate::sample::Sample;
 use bytes::Bytes;
-use proto::{Code, Error, FormatLevel};
+use proto::{Code, Error};
 use service_segments::{OverflowLane, PAYLOAD_BYTES_MAX};
 use std::ops::Range;
 
@@ -194,16 +194,6 @@ pub(crate) fn take_record<'a>(payloads: &mut &'a [u8]) -> Result<(&'a str, bool,
         Some((str::from_utf8(key).ok()?, length & ADD_ONLY_BIT != 0, sample))
     };
     take().ok_or_else(|| Error::new(Code::Internal, "a record in the journal of metrics is unreadable"))
-}
-
-/// The level that a node needs to read `payloads`.
-pub(crate) fn required_level(mut payloads: &[u8]) -> FormatLevel {
-    while let Ok((_, is_add_only, _)) = take_record(&mut payloads) {
-        if is_add_only {
-            return FormatLevel::ADD_ONLY_SAMPLES;
-        }
-    }
-    FormatLevel::CHUNKS
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The interface of the store.
 
-use crate::batch::{PayloadEncoder, SampleBatch, check_key, required_level};
-use crate::block::{BlockFormat, BlockSummary};
+use crate::batch::{PayloadEncoder, SampleBatch, check_key};
+use crate::block::BlockSummary;
 use crate::compaction::compact;
 use crate::config::SeriesStoreConfig;
 use crate::deletion::SeriesDeletion;
@@ -127,12 +127,6 @@ impl SeriesStore {
             let BlockSummary { resolution, first_ms, last_ms, .. } = BlockSummary::from_bytes(summary)?;
             Ok((resolution.noun(), first_ms..=last_ms))
         })
-        .with_summary_level(|summary| match BlockSummary::from_bytes(summary) {
-            Ok(BlockSummary { format: BlockFormat::Groups, .. }) | Err(_) => FormatLevel::CHUNKS,
-            Ok(BlockSummary { format: BlockFormat::DetailedRollups, .. }) => FormatLevel::CLUSTER_SETTINGS,
-            Ok(BlockSummary { format: BlockFormat::AddOnlySamples, .. }) => FormatLevel::ADD_ONLY_SAMPLES,
-        })
-        .with_entry_level(required_level)
     }
 
     /// Replaces the limits.

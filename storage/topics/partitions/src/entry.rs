@@ -148,10 +148,6 @@ impl Entry {
         Ok(Self::decode_parts(key, value)?.0)
     }
 
-    pub(crate) fn is_backdated(key: &[u8], value: &[u8]) -> bool {
-        Self::decode_parts(key, value).is_ok_and(|(_, _, backdating)| backdating.ms > 0)
-    }
-
     fn decode_parts<'a>(key: &[u8], value: &'a [u8]) -> Result<(EntryHeader, &'a [u8], Backdating), Error> {
         proto::decode(value).map_err(|error| Error::unreadable(key, error))
     }

@@ -6,19 +6,18 @@ use crate::keys::{self, DATA, HEADS, PURGES, SPACE, TOPICS};
 use crate::state::{PartitionHead, PartitionTail};
 use crate::store::decode;
 use client::log::{InboxKey, SPACE as OFFSETS_SPACE};
-use proto::{Error, FormatLevel};
+use proto::Error;
 use service_host::{RestoreGap, RestorePlan, RestoreStage};
 
 /// See the module. Kafka's service has the plan for its own space.
 pub(crate) struct TopicRestorePlan {
     /// The spaces whose keys refer to topics.
     consumer_spaces: &'static [&'static str],
-    level: FormatLevel,
 }
 
 impl TopicRestorePlan {
     pub(crate) fn new(consumer_spaces: &'static [&'static str]) -> Self {
-        Self { consumer_spaces, level: FormatLevel::CHUNKS }
+        Self { consumer_spaces }
     }
 }
 
@@ -29,20 +28,6 @@ impl RestorePlan for TopicRestorePlan {
 
     fn attached_spaces(&self, space: &str) -> &'static [&'static str] {
         if space == SPACE { self.consumer_spaces } else { &[] }
-    }
-
-    fn collect(&mut self, space: &str, is_restored: bool, key: &[u8], value: &[u8]) {
-        if is_restored && space == SPACE && needs_level_4(key, value) {
-            self.level = self.level.max(FormatLevel::CLUSTER_SETTINGS);
-        }
-        // Older nodes would report a lower leader epoch than the others.
-        if is_restored && space == SPACE && key.starts_with(keys::EPOCHS.as_bytes()) {
-            self.level = FormatLevel::GUARDED_RESTORES;
-        }
-    }
-
-    fn format_level(&self) -> FormatLevel {
-        self.level
     }
 
     fn stage(&self, space: &str, key: &[u8]) -> RestoreStage {
@@ -89,45 +74,22 @@ impl RestorePlan for TopicRestorePlan {
     }
 }
 
-/// Whether nodes of level 3 cannot read the record.
-fn needs_level_4(key: &[u8], value: &[u8]) -> bool {
-    if keys::is_entry(key) {
-        return Entry::is_backdated(key, value);
-    }
-    key.starts_with(keys::TAILS.as_bytes())
-        && decode::<PartitionTail>(key, value).is_ok_and(|tail| tail.abort_removals.count > 0)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// A backdated entry needs a finished upgrade, and is as old after the restore as it was at the backup.
+    /// A backdated entry is as old after the restore as it was at the backup.
     #[test]
     fn backdated_entries_keep_their_age() {
-        let (mut plan, mut entry, key) =
-            (TopicRestorePlan::new(&[]), Entry::default(), b"data/1/{a/0}/entry/1");
-        for (ms, level) in [(0, FormatLevel::CHUNKS), (7, FormatLevel::CLUSTER_SETTINGS)] {
+        let key = b"data/1/{a/0}/entry/1";
+        let mut entry = Entry::default();
+        for ms in [0, 7] {
             entry.backdating.ms = ms;
             let mut value = entry.encode();
-            plan.collect(SPACE, true, key, &value);
-            plan.shift_times(SPACE, key, &mut value, &RestoreGap::new(0..100, 0..100)).unwrap();
+            let gap = RestoreGap::new(0..100, 0..100);
+            TopicRestorePlan::new(&[]).shift_times(SPACE, key, &mut value, &gap).unwrap();
             let restored = Entry::decode(key, &value.into()).unwrap();
-            assert_eq!(
-                (plan.format_level(), restored.header.last_appended_ms, restored.backdating.ms),
-                (level, 100, ms)
-            );
-        }
-    }
-
-    /// A tail that earlier nodes cannot read needs a cluster without such nodes.
-    #[test]
-    fn removed_aborts_need_a_finished_upgrade() {
-        let (mut plan, mut tail) = (TopicRestorePlan::new(&[]), PartitionTail::default());
-        for level in [FormatLevel::CHUNKS, FormatLevel::CLUSTER_SETTINGS] {
-            plan.collect(SPACE, true, b"tail/{a/0}", &proto::encode(&tail));
-            assert_eq!(plan.format_level(), level);
-            tail.abort_removals.count = 1;
+            assert_eq!((restored.header.last_appended_ms, restored.backdating.ms), (100, ms));
         }
     }
 }

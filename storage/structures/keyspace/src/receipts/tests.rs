@@ -7,12 +7,9 @@ use crate::fake_store::{FakeStore, new_unit, split_command};
 use crate::gc_marker::{STANDING_DUE_MS, decode_marker_entry};
 use crate::limits::VALUE_BYTES_MAX;
 use crate::reply::Reply;
-use crate::restore::RedisRestorePlan;
 use crate::size::CommitSizeVerdict;
 use crate::unit::{AtomicCommandBatch, ValidatedCommand};
 use bytes::Bytes;
-use proto::FormatLevel;
-use service_host::RestorePlan;
 
 /// Commits a blocking command with a receipt; returns the client's reply and the receipt's key.
 fn pop(store: &mut FakeStore, line: &str, level: u16) -> (Reply, Option<Bytes>) {
@@ -73,9 +70,6 @@ fn a_large_pop_has_a_paged_receipt() {
         assert_eq!((due_ms, &marked[..]), (STANDING_DUE_MS, &key[..]));
         let lists = Vec::from_iter(records.iter().filter_map(|(key, _)| Some(split_key(key)?.1)));
         assert_eq!(lists, [&b"acc910{user:7}"[..]]);
-        let mut plan = RedisRestorePlan::new("redis");
-        plan.collect("redis", true, &key, head);
-        assert_eq!(plan.format_level(), FormatLevel::PAGED_RECEIPTS);
 
         assert_eq!([0; 2].map(|_| return_items(&mut store, &key)), [1, 0].map(Reply::Integer));
         assert!(store.run_command_line("rpop user:7") == Reply::Bulk(job));
