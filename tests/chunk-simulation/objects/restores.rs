@@ -78,7 +78,11 @@ impl<'a> TestRestore<'a> {
 
     /// Returns the warnings.
     async fn run(&self) -> Result<String, proto::Error> {
-        let ((view, changes), client) = (self.compare().await, self.cluster.client(1));
+        self.apply(self.compare().await).await
+    }
+
+    async fn apply(&self, (view, changes): (ClientView, MemoryChanges)) -> Result<String, proto::Error> {
+        let client = self.cluster.client(1);
         let (then, now, kind) = (self.backup.time, view.time, BucketKind::default());
         let writer = self.writer(RestoreGap::new(then.cluster_ms..now.cluster_ms, then.unix_ms..now.unix_ms));
         let restore = DatasetRestore {
@@ -286,6 +290,27 @@ fn clients_write_during_a_restore() {
         cluster.remove_space(RESTORE_SPACE);
         wait(30).await;
         assert_eq!(read_versions(cluster).await.len(), cluster.settle().await);
+    });
+}
+
+/// A file that a client writes after the comparison stays, whichever step of the restore it meets.
+#[test]
+fn a_write_after_the_comparison_stays() {
+    simulate(seeds(60, 12), async |cluster| {
+        cluster.track_spaces(&[chunks::SPACE, SPACE, RESTORE_SPACE]);
+        change_randomly(cluster).await;
+        let restore =
+            TestRestore { replaces: cluster.below(2) == 0, ..TestRestore::take_backup(cluster).await };
+        put_blob(cluster, "a").await;
+        let compared = restore.compare().await;
+        let (restored, later) = tokio::join!(
+            within(cluster, 100, restore.apply(compared)),
+            within(cluster, 100, put_blob(cluster, "a"))
+        );
+        restored.unwrap();
+        assert_eq!(read(cluster, 1, "a").await.unwrap(), Some(later));
+        cluster.remove_space(RESTORE_SPACE);
+        wait(30).await;
     });
 }
 

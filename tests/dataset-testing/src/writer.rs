@@ -19,6 +19,8 @@ pub struct RecordingWriter {
     pub warnings: RefCell<Vec<String>>,
     /// How many changes the kind has applied.
     pub applied: Cell<usize>,
+    /// The items that it has left to the clients that changed them.
+    pub outdated: RefCell<Vec<Vec<u8>>>,
     copier: Option<BlobCopier>,
 }
 
@@ -31,6 +33,7 @@ impl RecordingWriter {
             spaces: RefCell::default(),
             warnings: RefCell::default(),
             applied: Cell::new(0),
+            outdated: RefCell::default(),
             copier: None,
         }
     }
@@ -61,6 +64,10 @@ impl DatasetWriter for RecordingWriter {
 
     fn count_applied(&self, _: &ItemChange) {
         self.applied.set(self.applied.get() + 1);
+    }
+
+    fn note_outdated(&self, change: &ItemChange) {
+        self.outdated.borrow_mut().push(change.name.clone());
     }
 
     fn warn(&self, message: &str) {

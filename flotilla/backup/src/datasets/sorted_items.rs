@@ -40,23 +40,35 @@ pub(super) struct StoredItem {
     digest: [u8; 32],
     expiry: BackupKeyExpiry,
     blobs: Vec<Blob>,
+    revision: u64,
 }
 
 impl From<Item> for StoredItem {
-    fn from(Item { class, name, bytes, summary, digest, expiry, blobs }: Item) -> Self {
+    fn from(Item { class, name, bytes, summary, digest, expiry, blobs, revision }: Item) -> Self {
         let expiry = match expiry {
             Expiry::Never => BackupKeyExpiry::Forever,
             Expiry::At(unix_ms) => BackupKeyExpiry::Until(unix_ms),
             Expiry::Lease(ttl_ms) => BackupKeyExpiry::Lease(ttl_ms),
         };
-        Self { is_metadata: class == ItemClass::Metadata, name, bytes, summary, digest, expiry, blobs }
+        Self {
+            is_metadata: class == ItemClass::Metadata,
+            name,
+            bytes,
+            summary,
+            digest,
+            expiry,
+            blobs,
+            revision,
+        }
     }
 }
 
 impl From<StoredItem> for Item {
-    fn from(StoredItem { is_metadata, name, bytes, summary, digest, expiry, blobs }: StoredItem) -> Self {
+    fn from(
+        StoredItem { is_metadata, name, bytes, summary, digest, expiry, blobs, revision }: StoredItem,
+    ) -> Self {
         let class = if is_metadata { ItemClass::Metadata } else { ItemClass::Contents };
-        Self { class, name, bytes, summary, digest, expiry: from_stored_expiry(expiry), blobs }
+        Self { class, name, bytes, summary, digest, expiry: from_stored_expiry(expiry), blobs, revision }
     }
 }
 

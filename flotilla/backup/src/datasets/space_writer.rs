@@ -1,7 +1,7 @@
 //! Applies the changes of one space in fenced transactions, so that a superseded run writes nothing.
 //!
 //! Clients go on meanwhile, and what they have written since the comparison must stay. So each attempt reads its keys again, and
-//! writes only those that are as the comparison saw them, on condition that they stay so. It reports the others at the end.
+//! writes only those that are as the comparison saw them, on condition that they stay so.
 
 use client::{Client, Transaction, Value, WritePrecondition};
 use futures_util::future::try_join_all;
@@ -12,7 +12,6 @@ use service_host::dataset::{
     DataStream, DatasetRestore, DatasetWriter, Expiry, Item, ItemChange, ItemClass, PlainSpace, ViewRecord,
 };
 use sha2::{Digest, Sha256};
-use std::cell::{Cell, OnceCell};
 use std::time::Duration;
 
 /// The limits of one transaction, which one key may exceed. A key takes two of its 1,024 conditions and actions.
@@ -32,9 +31,6 @@ pub(super) struct SpaceWriter<'a> {
     keys: Client,
     plain: Option<PlainSpace>,
     numbered_prefix: Option<&'static str>,
-    /// How many keys clients have changed since the comparison, and the first of them.
-    outdated_count: Cell<u64>,
-    first_outdated: OnceCell<Vec<u8>>,
 }
 
 /// What an attempt does with a key.
@@ -73,12 +69,9 @@ impl<'a> SpaceWriter<'a> {
             keys: writer.target().client.space(space),
             plain,
             numbered_prefix: service.and_then(|service| service.version_numbered_prefix()),
-            outdated_count: Cell::new(0),
-            first_outdated: OnceCell::new(),
         }
     }
 
-    /// Fails with [`Code::Contended`] if it has left out keys that clients have changed.
     pub(super) async fn apply_changes(&self) -> Result<(), Error> {
         // Batches that all write the same markers would conflict.
         let has_markers = self.plain.is_some_and(|plain| !plain.change_markers.is_empty());
@@ -89,14 +82,7 @@ impl<'a> SpaceWriter<'a> {
             Ok::<_, Error>((!batch.is_empty()).then_some((batch, (changes, overflow))))
         });
         batches.try_for_each_concurrent(concurrency, |batch| self.write_batch(batch)).await?;
-        self.raise_versions().await?;
-        let Some(first) = self.first_outdated.get() else { return Ok(()) };
-        let count = self.outdated_count.get();
-        let why = format!(
-            "{count} keys that clients have changed since the plan stay, such as {}",
-            first.escape_ascii()
-        );
-        Err(Error::new(Code::Contended, why))
+        self.raise_versions().await
     }
 
     /// Empty at the end. `overflow` carries the write that did not fit to the next batch.
@@ -160,13 +146,12 @@ impl<'a> SpaceWriter<'a> {
                     transaction = self.add_write(transaction.when(&write.change.name, condition), write);
                 }
                 KeyAction::Skip => {}
-                KeyAction::Outdated => outdated.push(&write.change.name),
+                KeyAction::Outdated => outdated.push(&write.change),
             }
         }
         let held = self.commit(transaction).await?;
-        if held && let Some(&first) = outdated.first() {
-            self.first_outdated.get_or_init(|| first.clone());
-            self.outdated_count.set(self.outdated_count.get() + outdated.len() as u64);
+        if held {
+            outdated.into_iter().for_each(|change| self.writer.note_outdated(change));
         }
         Ok(held)
     }
@@ -175,11 +160,10 @@ impl<'a> SpaceWriter<'a> {
         let ItemChange { name: key, wanted, current: seen } = change;
         // The revision is read first, so that a lease which the second read misses fails the condition.
         let Some(found) = self.keys.get(key).await? else {
-            return Ok(match (wanted, seen) {
-                (None, _) => KeyAction::Skip,
-                // A key that expires needs no client to go.
-                (Some(_), Some(seen)) if seen.expiry == Expiry::Never => KeyAction::Outdated,
-                (Some(_), _) => KeyAction::Write(WritePrecondition::Absent),
+            return Ok(match wanted {
+                None => KeyAction::Skip,
+                Some(_) if change.is_as_seen(None) => KeyAction::Write(WritePrecondition::Absent),
+                Some(_) => KeyAction::Outdated,
             });
         };
         let had_holder = wanted.as_ref().is_some_and(|item| matches!(item.expiry, Expiry::Lease(_)));

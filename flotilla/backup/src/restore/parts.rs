@@ -220,11 +220,13 @@ impl<'a> PartRestore<'a> {
             .restore(&self.dataset_restore(pair, changes), writer)
             .await
         {
-            Ok(()) => Ok(None),
-            Err(error) if error.code == Code::Contended => Ok(Some(error.message)),
+            Ok(()) => Ok(writer.take_outdated().map(describe_outdated)),
+            Err(error) if error.code == Code::Contended => {
+                Ok(Some(writer.take_outdated().map_or(error.message, describe_outdated)))
+            }
             Err(error) => Err(Error::from(error)),
         };
-        // A space's writer compares each key with the plan itself, and a topic loses records only if it is replaced.
+        // A space has nothing but single keys, each with its own condition, and a topic loses records only if it is replaced.
         let is_topic = pair.kind.name() == TOPIC;
         if pair.kind.name() == SpaceKind::NAME || (is_topic && !self.options.replaces) {
             return write(planned).await;
@@ -245,8 +247,7 @@ impl<'a> PartRestore<'a> {
         }
         let outdated = rechecked.find(|status, _| status == ChangeStatus::Outdated).await?;
         let conflict = write(&rechecked).await?;
-        Ok(conflict.or(outdated
-            .map(|name| format!("items that clients have changed since the plan stay, such as {name}"))))
+        Ok(conflict.or(outdated.map(describe_outdated)))
     }
 
     fn compare_options(&self, expiry_shift_ms: i64) -> CompareOptions {
@@ -283,4 +284,8 @@ impl<'a> PartRestore<'a> {
             changes,
         }
     }
+}
+
+fn describe_outdated(name: String) -> String {
+    format!("items that clients have changed since the plan stay, such as {name}")
 }

@@ -138,6 +138,9 @@ impl FormatLevel {
     /// The public half of a recovery key, for which a node of level 5 would not seal a new signing key.
     pub const RECOVERY_PUBLIC_KEYS: Self = Self(6);
 
+    /// Conditions on the keys that a restore writes to a serving tree.
+    pub const TREE_RESTORE_CONDITIONS: Self = Self(6);
+
     /// The highest that this build reads.
     pub const LATEST: Self = Self::OWN_SPACES;
 }

@@ -314,6 +314,11 @@ impl<'a> TreeCommand<'a> {
             | Self::RunStaged { .. }
             | Self::CopyValues(_)
             | Self::ValueTransaction(..) => FormatLevel::TREE_SCRATCH_RECORDS,
+            Self::Restore { step: RestoreStep::Write(items), .. }
+                if items.iter().any(|item| matches!(item, RestoredItem::Unchanged { .. })) =>
+            {
+                FormatLevel::TREE_RESTORE_CONDITIONS
+            }
             Self::Restore { .. } => FormatLevel::TREE_RESTORES,
             _ => FormatLevel::TREES,
         }
@@ -328,9 +333,12 @@ impl<'a> TreeCommand<'a> {
                 program.iter().any(|step| matches!(step, Instruction::Put { .. }))
             }
             Self::Znodes(command) => command.adds_data(),
-            Self::Restore { step: RestoreStep::Write(items), .. } => items
-                .iter()
-                .any(|item| !matches!(item, RestoredItem::KeyDeletion(_) | RestoredItem::ZnodeDeletion(_))),
+            Self::Restore { step: RestoreStep::Write(items), .. } => items.iter().any(|item| {
+                matches!(
+                    item,
+                    RestoredItem::Key { .. } | RestoredItem::Znode { .. } | RestoredItem::Sequence { .. }
+                )
+            }),
             _ => matches!(self, Self::GrantLease { .. } | Self::Load { .. }),
         }
     }
@@ -454,7 +462,7 @@ fn check_restored_item(item: &RestoredItem<'_>, value_bytes_max: usize) -> Resul
     let check_path = |path: &str| require(is_valid_path(path), "a znode's path is invalid");
     match *item {
         RestoredItem::Key { key, value, .. } => check_entry(key, value, value_bytes_max),
-        RestoredItem::KeyDeletion(_) => Ok(()),
+        RestoredItem::KeyDeletion(_) | RestoredItem::Unchanged { .. } => Ok(()),
         RestoredItem::Znode { path, data, ref metadata } => {
             require(metadata.attributes.kind != ZnodeKind::Ephemeral, "an ephemeral znode needs a session")?;
             require(metadata.version < LOADED_COUNTER_MAX, "a znode's version is out of range")?;

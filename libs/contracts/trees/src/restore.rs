@@ -12,7 +12,7 @@ pub enum RestoreStep<'a> {
     /// Takes over from any other run, and keeps the purge from `pinned_revision`. That must not be compacted, unless it is pinned.
     Begin { pinned_revision: Option<u64> },
     /// Writes the items in order, as one revision, and renews the run. A key on a lease and an ephemeral znode stay as they are.
-    /// The outcome counts the deletions, and has succeeded unless a znode lacked its parent.
+    /// The outcome counts the deletions, and has succeeded unless a condition failed or a znode lacked its parent.
     Write(Vec<RestoredItem<'a>>),
     /// Ends the run.
     Finish,
@@ -35,6 +35,8 @@ pub enum RestoredItem<'a> {
     ZnodeDeletion(&'a str),
     /// Raises a znode's next sequence number.
     Sequence { path: &'a str, at_least: i32 },
+    /// Requires that the key is absent, or was last written at `revision` or before. Otherwise the step writes none of its items.
+    Unchanged { key: &'a [u8], revision: u64 },
 }
 
 /// What a znode gets back beside its data. The counters are lower bounds.

@@ -64,8 +64,9 @@ pub trait DatasetKind {
     /// Refuses what [`restore`](Self::restore) could not finish, and returns warnings. It writes nothing.
     fn check_restore<'a>(&'a self, restore: &'a DatasetRestore<'a>) -> DataFuture<'a, Vec<String>>;
 
-    /// Applies the changes, also if there are none, while clients and the nodes' tasks go on. If it is interrupted anywhere, a new
-    /// comparison and another call must finish the work.
+    /// Applies the changes, also if there are none, while clients and the nodes' tasks go on. It writes an item only if that is
+    /// [as the comparison saw it](ItemChange::is_as_seen). If it is interrupted anywhere, a new comparison and another call must
+    /// finish the work.
     fn restore<'a>(
         &'a self,
         restore: &'a DatasetRestore<'a>,
@@ -208,6 +209,8 @@ pub struct Item {
     pub expiry: Expiry,
     /// The blobs that a restore of it reads.
     pub blobs: Vec<Blob>,
+    /// The revision of its last write, if it is in a tree; otherwise 0.
+    pub revision: u64,
 }
 
 impl Item {
@@ -246,6 +249,16 @@ pub struct ItemChange {
 }
 
 impl ItemChange {
+    /// Whether no client has changed the item since the comparison, given that the cluster has `found` now.
+    pub fn is_as_seen(&self, found: Option<&Item>) -> bool {
+        match (&self.current, found) {
+            (Some(seen), Some(found)) => seen.digest == found.digest,
+            // An item that expires needs no client to go.
+            (Some(seen), None) => seen.expiry != Expiry::Never,
+            (None, found) => found.is_none(),
+        }
+    }
+
     /// Whether the item has lost chunks in the cluster and none in the backup. It then differs even if the digests are equal.
     ///
     /// # Errors
@@ -303,6 +316,9 @@ pub trait DatasetWriter {
 
     /// Counts a change as applied, for the progress bar.
     fn count_applied(&self, change: &ItemChange);
+
+    /// The item stays, because a client has changed it since the comparison. The restore goes on, and fails at its end.
+    fn note_outdated(&self, change: &ItemChange);
 
     /// The restore continues, but the operator should know this.
     fn warn(&self, message: &str);

@@ -6,7 +6,7 @@ use crate::writer::{RestoreSource, RestoreWriter};
 use bytes::Bytes;
 use client::tree::{TreeError, TreeRefusal};
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
-use proto::{Code, Error, IntoError};
+use proto::{Code, Error, FormatLevel, IntoError};
 use service_host::dataset::{
     DataFuture, DataStream, DataView, DatasetKind, DatasetRestore, DatasetWriter, Item, ItemChange,
     ItemClass, ItemFilter, Selection,
@@ -191,6 +191,8 @@ async fn restore_tree(restore: &DatasetRestore<'_>, run: &dyn DatasetWriter) -> 
     run.check_ownership().await?;
     let (mut changes, mut last_step) = (restore.changes.read_changes(), RestoreStep::Finish);
     while let Some(change) = changes.try_next().await? {
+        let seen = change.current.as_ref().map_or(0, |item| item.revision);
+        let seen = (restore.level >= FormatLevel::TREE_RESTORE_CONDITIONS).then_some(seen);
         match (&change.wanted, &change.current) {
             (Some(item), _) | (_, Some(item)) if item.class == ItemClass::Metadata => {
                 last_step = match wanted.root_record {
@@ -199,9 +201,9 @@ async fn restore_tree(restore: &DatasetRestore<'_>, run: &dyn DatasetWriter) -> 
                 };
             }
             (Some(item), _) => {
-                writer.write_item(&change.name, Some(read_listed(wanted, item).await?)).await?
+                writer.write_item(&change.name, Some(read_listed(wanted, item).await?), seen).await?
             }
-            (None, _) => writer.write_item(&change.name, None).await?,
+            (None, _) => writer.write_item(&change.name, None, seen).await?,
         }
         run.count_applied(&change);
     }

@@ -28,6 +28,8 @@ pub(crate) struct TreeItem {
     /// That of the lease; `None` if the lease has ended.
     pub(crate) ttl_ms: Option<u64>,
     pub(crate) znode: Option<ZnodeMetadata>,
+    /// The revision of its last write.
+    pub(crate) revision: u64,
 }
 
 impl TreeModel {
@@ -62,7 +64,13 @@ impl TreeModel {
 
 impl TreeItem {
     pub(crate) fn from_key(entry: TreeEntry, ttl_ms: Option<u64>) -> Self {
-        Self { value: entry.value, lease: entry.counters.lease, ttl_ms, znode: None }
+        Self {
+            value: entry.value,
+            lease: entry.counters.lease,
+            ttl_ms,
+            znode: None,
+            revision: entry.counters.modified,
+        }
     }
 
     /// A built-in znode exists without either key.
@@ -73,7 +81,9 @@ impl TreeItem {
     ) -> Option<Self> {
         let key = data.as_ref().map(|it| (it.counters, &it.attributes[..]));
         let znode = Znode::decode(path, key, directory.map(|it| &it.attributes[..]))?;
-        Some(Self { value: data.unwrap_or_default().value, znode: Some(znode.into()), ..Self::default() })
+        let data = data.unwrap_or_default();
+        let revision = data.counters.modified;
+        Some(Self { value: data.value, znode: Some(znode.into()), revision, ..Self::default() })
     }
 
     pub(crate) fn is_ephemeral(&self) -> bool {
@@ -107,6 +117,7 @@ impl TreeItem {
             summary: summary.to_owned(),
             digest: digest.finalize().into(),
             expiry: if is_leased { Expiry::Lease(self.ttl_ms.unwrap_or(0)) } else { Expiry::Never },
+            revision: self.revision,
             ..Item::default()
         }
     }

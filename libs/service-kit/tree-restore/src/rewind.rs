@@ -10,7 +10,7 @@ use client::tree::{
 use futures_util::future::try_join;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use proto::{Code, Error, IntoError};
-use service_host::dataset::{DataFuture, ItemFilter};
+use service_host::dataset::{DataFuture, Item, ItemFilter};
 use trees::restore::RestoreStep;
 use trees::znodes::{ZnodeKey, data_key, directory_key};
 
@@ -185,7 +185,7 @@ impl TreeRewind {
                     action == RewindAction::Skip || ephemerals.skip_if_prevented(name, wanted.is_none());
                 observer.note_difference(if is_skipped { RewindAction::Skip } else { action }, name);
                 if let Some(writer) = writer.as_mut().filter(|_| !is_skipped) {
-                    writer.write_item(name, wanted).await?;
+                    writer.write_item(name, wanted, None).await?;
                 }
             }
             if let Some(writer) = &mut writer {
@@ -317,7 +317,9 @@ impl RestoreSource for TreeRewind {
 }
 
 fn choose_action(name: &[u8], wanted: Option<&TreeItem>, current: Option<&TreeItem>) -> Option<RewindAction> {
-    let [wanted, current] = [wanted, current].map(|item| item.map(|item| item.describe(name)));
+    // An item that was written with the same contents again needs no rewind.
+    let describe = |item: &TreeItem| Item { revision: 0, ..item.describe(name) };
+    let [wanted, current] = [wanted, current].map(|item| item.map(describe));
     match (&wanted, &current) {
         _ if wanted == current => None,
         _ if is_left_alone(wanted.as_ref(), current.as_ref()) => Some(RewindAction::Skip),

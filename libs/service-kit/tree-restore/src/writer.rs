@@ -6,14 +6,14 @@
 use crate::item::{TreeItem, TreeModel, fetch_znode, parse_path, refusal};
 use bytes::Bytes;
 use client::tree::{Tree, TreeCommand, TreeError, TreeOutcome, TreeRefusal};
-use proto::{Error, IntoError};
+use proto::{Code, Error, IntoError};
 use service_host::dataset::{DataFuture, ItemFilter};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 use tokio::time::Instant;
 use trees::restore::{RESTORE_RUN_TTL_MS, RestoreStep, RestoredItem, ZnodeMetadata};
-use trees::znodes::{AclEntry, ZnodeAttributes, parent_path};
+use trees::znodes::{AclEntry, BUILT_IN_PATHS, ZnodeAttributes, data_key, parent_path};
 
 const BATCH_ITEMS_MAX: usize = 10_000;
 
@@ -57,6 +57,8 @@ struct RestoreBatch {
     writes: BTreeMap<Vec<u8>, TreeItem>,
     deletions: BTreeSet<Vec<u8>>,
     sequences: BTreeMap<String, i32>,
+    /// The tree's keys that must not have been written after these revisions.
+    conditions: BTreeMap<Vec<u8>, u64>,
     bytes: usize,
 }
 
@@ -97,13 +99,19 @@ impl<'a> RestoreWriter<'a> {
         Ok(())
     }
 
-    /// `None` deletes the item, or resets a built-in znode.
-    pub(crate) async fn write_item(&mut self, name: &[u8], wanted: Option<TreeItem>) -> Result<(), Error> {
+    /// `None` deletes the item, or resets a built-in znode. With `seen_revision`, the batch fails if the item is newer than that.
+    pub(crate) async fn write_item(
+        &mut self,
+        name: &[u8],
+        wanted: Option<TreeItem>,
+        seen_revision: Option<u64>,
+    ) -> Result<(), Error> {
         self.renew_if_due().await?;
         let path = if self.model == TreeModel::Znodes { Some(parse_path(name)?) } else { None };
         let Some(item) = wanted.or_else(|| TreeItem::from_znode(path?, None, None)) else {
             self.deletions_requested += 1;
             self.push_deletion(name).await?;
+            self.push_condition(name, path, seen_revision);
             return self.delete_ancestors(path.unwrap_or("/")).await;
         };
         if let Some(path) = path
@@ -112,7 +120,9 @@ impl<'a> RestoreWriter<'a> {
             self.orphans += 1;
             return Ok(());
         }
-        self.push_write(name, item).await
+        self.push_write(name, item).await?;
+        self.push_condition(name, path, seen_revision);
+        Ok(())
     }
 
     /// Returns the tree's revision, and warnings.
@@ -204,8 +214,21 @@ impl<'a> RestoreWriter<'a> {
         Ok(())
     }
 
+    /// It never flushes, so that the condition is in the batch of its write.
+    fn push_condition(&mut self, name: &[u8], path: Option<&str>, seen_revision: Option<u64>) {
+        // A built-in znode is listed only while it differs from a new one, so no revision may be known for it.
+        let is_unlisted = seen_revision == Some(0) && path.is_some_and(|path| BUILT_IN_PATHS.contains(&path));
+        if let Some(revision) = seen_revision.filter(|_| !is_unlisted) {
+            self.batch.bytes += name.len().max(ITEM_BYTES_MIN);
+            self.batch.conditions.insert(path.map_or_else(|| name.to_vec(), data_key), revision);
+        }
+    }
+
     async fn make_room(&mut self, bytes: usize) -> Result<(), Error> {
-        let items = self.batch.writes.len() + self.batch.deletions.len() + self.batch.sequences.len();
+        let items = self.batch.writes.len()
+            + self.batch.deletions.len()
+            + self.batch.sequences.len()
+            + self.batch.conditions.len();
         let bytes = bytes.max(ITEM_BYTES_MIN);
         if items >= BATCH_ITEMS_MAX
             || self.batch.bytes + bytes > BATCH_PARTS_MAX * self.tree.staged_part_bytes()
@@ -228,10 +251,11 @@ impl<'a> RestoreWriter<'a> {
         if outcome.has_succeeded {
             return Ok(());
         }
-        Err(refusal(format!(
-            "a znode of the tree {} was deleted while its children were written",
-            self.tree.name()
-        )))
+        let name = self.tree.name();
+        Err(Error::new(
+            Code::Contended,
+            format!("a client has changed or deleted an item that was being restored in the tree {name}"),
+        ))
     }
 
     async fn send_step(&mut self, step: RestoreStep<'_>) -> Result<TreeOutcome, Error> {
@@ -253,7 +277,7 @@ impl RestoreBatch {
         let mut items = Vec::from_iter(
             sequences.map(|(path, at_least)| RestoredItem::Sequence { path, at_least: *at_least }),
         );
-        for (key, TreeItem { value, lease, ttl_ms, znode }) in &self.writes {
+        for (key, TreeItem { value, lease, ttl_ms, znode, .. }) in &self.writes {
             items.push(match znode.clone() {
                 Some(metadata) => RestoredItem::Znode { path: parse_path(key)?, data: value, metadata },
                 None => RestoredItem::Key { key, value, lease: *lease, ttl_ms: ttl_ms.unwrap_or(0) },
@@ -265,6 +289,8 @@ impl RestoreBatch {
                 TreeModel::Znodes => RestoredItem::ZnodeDeletion(parse_path(name)?),
             });
         }
+        let conditions = self.conditions.iter();
+        items.extend(conditions.map(|(key, revision)| RestoredItem::Unchanged { key, revision: *revision }));
         Ok(items)
     }
 }

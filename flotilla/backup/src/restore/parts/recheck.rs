@@ -3,7 +3,7 @@
 use common::terminal_escape::escape_line;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use proto::Error;
-use service_host::dataset::{ChangeList, DataStream, Expiry, ItemChange, ItemClass};
+use service_host::dataset::{ChangeList, DataStream, ItemChange, ItemClass};
 use std::future::ready;
 
 /// What the plan says of a change that a later comparison has found.
@@ -50,7 +50,7 @@ impl RecheckedChanges<'_> {
                 }
             }
             let status = match next.as_ref().filter(|next| sort_key(next) == sort_key(&change)) {
-                Some(seen) if is_as_seen(seen, &change) => ChangeStatus::Planned,
+                Some(seen) if seen.is_as_seen(change.current.as_ref()) => ChangeStatus::Planned,
                 Some(_) => ChangeStatus::Outdated,
                 None => ChangeStatus::Unplanned,
             };
@@ -63,15 +63,6 @@ impl ChangeList for RecheckedChanges<'_> {
     fn read_changes(&self) -> DataStream<'_, ItemChange> {
         let planned = |(status, change)| ready(Ok((status == ChangeStatus::Planned).then_some(change)));
         Box::pin(self.classify().try_filter_map(planned))
-    }
-}
-
-fn is_as_seen(seen: &ItemChange, fresh: &ItemChange) -> bool {
-    match (&seen.current, &fresh.current) {
-        (Some(seen), Some(fresh)) => seen.digest == fresh.digest,
-        // An item that expires needs no client to go.
-        (Some(seen), None) => seen.expiry != Expiry::Never,
-        (None, fresh) => fresh.is_none(),
     }
 }
 

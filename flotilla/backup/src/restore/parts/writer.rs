@@ -10,11 +10,13 @@ use crate::restore::blob_copy::BlobCopier;
 use crate::restore::checkpoint::RestoreOwnershipClaim;
 use crate::restore::spaces::create_space;
 use common::btree::CollectBTree;
+use common::terminal_escape::escape_line;
 use futures_util::TryFutureExt;
 use kvserver::service::SpaceJson;
 use service_host::RestoreTarget;
 use service_host::chunks::Blob;
 use service_host::dataset::{DataFuture, DatasetWriter, ItemChange};
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use tokio::sync::Mutex;
 
@@ -27,6 +29,8 @@ pub(super) struct PartWriter<'a> {
     blobs: BlobCopier<'a>,
     existing_spaces: Mutex<BTreeSet<String>>,
     progress: Box<dyn Progress>,
+    /// The first item that a client has changed, since the last [`take_outdated`](Self::take_outdated).
+    outdated: RefCell<Option<String>>,
 }
 
 impl<'a> PartWriter<'a> {
@@ -40,7 +44,21 @@ impl<'a> PartWriter<'a> {
         let spaces = fetch_latest_spaces(&target.client, context).await?;
         let existing_spaces = Mutex::new(spaces.into_iter().map(|space| space.name).collect_set());
         let blobs = BlobCopier::new(context, &target.client, backup);
-        Ok(Self { context, backup, run, target, blobs, existing_spaces, progress })
+        Ok(Self {
+            context,
+            backup,
+            run,
+            target,
+            blobs,
+            existing_spaces,
+            progress,
+            outdated: RefCell::default(),
+        })
+    }
+
+    /// The printable name of an item that a kind has left to a client.
+    pub(super) fn take_outdated(&self) -> Option<String> {
+        self.outdated.take()
     }
 
     async fn create_if_missing(&self, name: &str, source: &str) -> Result<(), Error> {
@@ -75,6 +93,10 @@ impl DatasetWriter for PartWriter<'_> {
 
     fn count_applied(&self, _change: &ItemChange) {
         self.progress.advance(1);
+    }
+
+    fn note_outdated(&self, change: &ItemChange) {
+        self.outdated.borrow_mut().get_or_insert_with(|| escape_line(&change.name));
     }
 
     fn warn(&self, message: &str) {

@@ -27,6 +27,24 @@ fn an_ended_lease_stays_ended() {
     assert_eq!((shard.tree().keys, shard.tree().leases), (0, 0));
 }
 
+/// A step writes nothing if one of its keys is newer than the restore has seen it. Its conditions need level 6.
+#[test]
+fn a_later_write_fails_the_step() {
+    let mut shard = shard_with_run();
+    let seen = shard.put("a", 0).unwrap();
+    let delete = |revision| {
+        let items = vec![RestoredItem::KeyDeletion(b"a"), RestoredItem::Unchanged { key: b"a", revision }];
+        TreeCommand::Restore { run: 2, step: RestoreStep::Write(items) }
+    };
+    assert_eq!(delete(7).encode().unwrap()[1..], [1, 21, 2, 1, 2, 1, 1, b'a', 5, 1, b'a', 7]);
+    assert_eq!(delete(7).level(), proto::FormatLevel(6));
+    let later = shard.put("a", 0).unwrap();
+    assert!(!shard.run(delete(seen)).unwrap().has_succeeded);
+    assert_eq!(shard.tree().keys, 1);
+    assert!(shard.run(delete(later)).unwrap().has_succeeded);
+    assert_eq!(shard.tree().keys, 0);
+}
+
 /// Restored containers and TTL nodes end, except for a container that never had a child.
 #[test]
 fn restored_znodes_expire() {

@@ -32,6 +32,9 @@ impl<S: TreeStore> TreeWriter<'_, S> {
             }
             RestoreStep::Write(ref items) => {
                 self.set_restore_run(Some(self.require_restore_run(id)?));
+                if items.iter().any(|item| self.is_failed_condition(item)) {
+                    return Ok((false, 0));
+                }
                 return Ok(self.write_restored_items(id, items));
             }
             RestoreStep::Finish => self.end_restore_run(id)?,
@@ -80,6 +83,11 @@ impl<S: TreeStore> TreeWriter<'_, S> {
         self.set_scratch(ScratchRecordName::RestoreRun, encoded.as_deref(), RESTORE_RUN_TTL_MS);
     }
 
+    fn is_failed_condition(&self, item: &RestoredItem<'_>) -> bool {
+        let RestoredItem::Unchanged { key, revision } = *item else { return false };
+        self.reader().current(key).is_some_and(|current| current.modified > revision)
+    }
+
     /// An ended lease must stay ended: a client that could renew it would believe that it still holds its locks.
     fn replace_ended_lease(&mut self, run: u64, lease: i64, ttl_ms: u64) -> i64 {
         if lease == 0 || self.reader().lease_ttl_ms(lease).is_some() {
@@ -118,6 +126,7 @@ impl<S: TreeStore> TreeWriter<'_, S> {
                     plan.remove_if_unused(path);
                     self.apply_plan(plan.finish());
                 }
+                RestoredItem::Unchanged { .. } => {}
                 RestoredItem::Sequence { path, at_least } => {
                     let mut plan = self.plan().at_step(step);
                     plan.raise_sequence(path, at_least);

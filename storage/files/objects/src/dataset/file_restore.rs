@@ -5,10 +5,11 @@
 //! 3. The backup's other versions are inserted below the latest.
 //!
 //! Each transaction leaves a valid history, and depends only on what the cluster has then. So another run can continue anywhere.
+//! The first two steps leave a file alone once a client has changed it since the comparison.
 
 use super::batch::{FileWrite, STEP_VERSIONS_MAX, WriteBatcher};
 use super::file_edit::{FileEdit, remove_version};
-use super::items::{LatestRecords, comparable_version, item_path, without_acl};
+use super::items::{LatestRecords, comparable_version, item_path, list_files, without_acl};
 use crate::commit::{Backoff, Stored};
 use crate::data_kind::into_store_error;
 use crate::history::StoredVersion;
@@ -19,9 +20,10 @@ use chunks::Blob;
 use client::{Client, Range};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use service_host::dataset::{DatasetRestore, DatasetWriter, ItemChange};
+use service_host::dataset::{DatasetRestore, DatasetWriter, ItemChange, ItemFilter, Selection};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::pin::pin;
 
 /// The parts of one object, and the versions of one file, that are copied at once.
 const PARTS_IN_FLIGHT_MAX: usize = 4;
@@ -71,7 +73,7 @@ impl FileRestorer<'_> {
             is_private: Cell::new(self.restore.source != self.restore.destination),
             unowned_copies: RefCell::default(),
         };
-        job.run().await.map_err(|error| {
+        job.run(change).await.map_err(|error| {
             let mut error = into_store_error(error);
             error.message = format!("cannot restore the file {}: {}", job.destination, error.message);
             Error::Store(error)
@@ -80,14 +82,24 @@ impl FileRestorer<'_> {
 }
 
 impl FileRestoreJob<'_> {
-    async fn run(&self) -> Result<(), Error> {
+    async fn run(&self, change: &ItemChange) -> Result<(), Error> {
         let wanted = match &self.source {
             Some(source) => LatestRecords::read(self.files.restore.backup, source).await?,
             None => LatestRecords::default(),
         };
         let mut backoff = Backoff::without_jitter();
-        while !self.try_switch(&wanted).await? {
+        let mut edit = FileEdit::begin(self.files.client, &self.destination).await?;
+        let seen = self.last_write(&edit);
+        // The listing follows the reads that the edit's conditions come from, so a write that it misses fails those.
+        let mut is_as_seen = self.is_as_seen(&edit, change).await?;
+        while is_as_seen && !self.try_switch(edit, &wanted).await? {
             backoff.wait().await?;
+            edit = FileEdit::begin(self.files.client, &self.destination).await?;
+            is_as_seen = self.last_write(&edit) == seen;
+        }
+        if !is_as_seen {
+            self.files.writer.note_outdated(change);
+            return Ok(());
         }
         match &self.source {
             Some(source) if wanted.version.is_some() => self.insert_history(source).await,
@@ -95,9 +107,24 @@ impl FileRestoreJob<'_> {
         }
     }
 
+    async fn is_as_seen(&self, edit: &FileEdit<'_>, change: &ItemChange) -> Result<bool, Error> {
+        if edit.current.is_none() && edit.head.latest == 0 {
+            return Ok(change.wanted.is_none() || change.is_as_seen(None));
+        }
+        let dataset = self.destination.bucket().to_owned();
+        let file = Selection { dataset, items: ItemFilter::Exact(change.name.clone()) };
+        let found = pin!(list_files(self.files.restore.cluster, &file)).try_next().await?;
+        Ok(change.is_as_seen(found.as_ref()))
+    }
+
+    /// What any write of a client changes, and no attempt before the switch. Only a restore that keeps all versions adds one early.
+    fn last_write(&self, edit: &FileEdit<'_>) -> (Option<u64>, Option<u64>) {
+        let version = edit.current.as_ref().map(|object| object.info.version);
+        (version, self.files.restore.replaces.then_some(edit.head.latest))
+    }
+
     /// Steps 1 and 2. Returns false if they need another attempt.
-    async fn try_switch(&self, wanted: &LatestRecords) -> Result<bool, Error> {
-        let mut edit = FileEdit::begin(self.files.client, &self.destination).await?;
+    async fn try_switch(&self, mut edit: FileEdit<'_>, wanted: &LatestRecords) -> Result<bool, Error> {
         if edit.current.as_ref().is_some_and(|it| !it.attributes.headers.contains_key(Attributes::ACL_HEADER))
         {
             self.is_private.set(true);
@@ -127,6 +154,10 @@ impl FileRestoreJob<'_> {
         while let Some(page) = scan.next_page().await? {
             for entry in &page.records {
                 let version = StoredVersion::from_entry(entry)?;
+                // A client has written it since the edit began.
+                if version.position.sequence > edit.head.latest {
+                    return Ok(false);
+                }
                 let (latest_key, latest_guard) =
                     latest.get_or_insert_with(|| (version.key(), version.guard)).clone();
                 if self.is_in_backup(version.position.sequence).await? {

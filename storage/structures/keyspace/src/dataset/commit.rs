@@ -38,6 +38,17 @@ pub(super) async fn retry_write<T, F: Future<Output = Result<T, client::Error>>>
     }
 }
 
+/// Commits a transaction while this run owns the restore. Returns whether its own conditions held.
+pub(super) async fn try_commit_fenced(
+    target: &RestoreTarget,
+    build: &dyn Fn() -> Transaction,
+) -> Result<bool, Error> {
+    if retry_write(|| target.fenced(build()).commit()).await?.held {
+        return Ok(true);
+    }
+    commit_fenced(target, &|| target.client.transaction()).await.map(|()| false)
+}
+
 /// Commits a transaction while this run owns the restore.
 pub(super) async fn commit_fenced(
     target: &RestoreTarget,

@@ -47,15 +47,18 @@ impl<'a> KeyReader<'a> {
         self.find_key(name).await?.ok_or_else(missing)
     }
 
+    /// Describes one key, if it is live.
+    pub(super) async fn find_item(&self, name: &[u8]) -> Result<Option<Item>, Error> {
+        match self.find_key(name).await? {
+            Some(mut value) => describe_key(name.to_vec(), &mut value).await,
+            None => Ok(None),
+        }
+    }
+
     /// Lists one key by lookups, and several by a single scan.
     pub(super) fn into_items(self, filter: &'a ItemFilter) -> DataStream<'a, Item> {
         if let ItemFilter::Exact(name) = filter {
-            let lookup = async move {
-                match self.find_key(name).await? {
-                    Some(mut value) => describe_key(name.clone(), &mut value).await,
-                    None => Ok(None),
-                }
-            };
+            let lookup = async move { self.find_item(name).await };
             return stream::once(lookup)
                 .filter_map(|item| std::future::ready(item.transpose()))
                 .boxed_local();

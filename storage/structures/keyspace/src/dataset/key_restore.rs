@@ -2,9 +2,12 @@
 //!
 //! Small keys share transactions. A large collection is [written ahead](crate::lane::Prewrite), and appears with its head. Nodes
 //! learn of a new head as of any other node's write, which fails a `WATCH` and wakes blocked clients.
+//!
+//! A batch reads its heads, then checks that its keys are as the comparison saw them, and commits on condition that the heads are
+//! unchanged. Every change of a collection rewrites its head, so no write of a client is lost.
 
 use super::announcer::RestoreAnnouncer;
-use super::commit::{commit_bytes_max, commit_fenced, retry_write};
+use super::commit::{commit_bytes_max, retry_write, try_commit_fenced};
 use super::database::RedisDatabase;
 use super::key_copy::{KeyCopy, refusal};
 use super::key_reader::KeyReader;
@@ -20,7 +23,7 @@ use crate::size::{CHUNK_CHANGES_MAX, change_size};
 use crate::store::RedisStore;
 use crate::sweep::sweep_collections;
 use crate::view::{PendingWrite, TxnView};
-use client::{ClusterTime, Transaction};
+use client::{ClusterTime, Transaction, Value, WritePrecondition};
 use common::btree::CollectBTree;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use proto::{Code, Error, FailureOutcome, FormatLevel, IntoError};
@@ -31,6 +34,12 @@ use std::collections::{BTreeMap, BTreeSet};
 const BATCH_KEYS_MAX: usize = 2 * CHUNK_CHANGES_MAX;
 const BATCH_BYTES: u64 = 2 << 20;
 const CONCURRENT_BATCHES_MAX: usize = 4;
+
+/// How many keys of a batch are compared at once.
+const CONCURRENT_CHECKS_MAX: usize = 64;
+
+/// How often a key is tried while its head changes and its value does not, as when clients block on it.
+const ATTEMPTS_MAX: u32 = 20;
 
 pub(super) async fn restore_keys(
     restore: &DatasetRestore<'_>,
@@ -47,6 +56,7 @@ pub(super) async fn restore_keys(
         writer,
         destination,
         backup: KeyReader::open(restore.backup, source).await?,
+        cluster: KeyReader::open(restore.cluster, destination).await?,
         store: RedisStore::for_space(client, &destination.space)
             .with_expiry_grace([events.selects(EventClass::Expired); DATABASES as usize]),
         level: restore.level,
@@ -86,6 +96,7 @@ struct KeyRestore<'a> {
     writer: &'a dyn DatasetWriter,
     destination: &'a RedisDatabase,
     backup: KeyReader<'a>,
+    cluster: KeyReader<'a>,
     /// The destination is its database 0.
     store: RedisStore,
     level: FormatLevel,
@@ -94,11 +105,15 @@ struct KeyRestore<'a> {
     announcer: RestoreAnnouncer<'a>,
 }
 
+type HeadCondition = (Vec<u8>, WritePrecondition);
+
 /// Whole keys that are committed together.
 #[derive(Default)]
 struct PendingKeys<'c> {
     changes: Vec<&'c ItemChange>,
     notices: Vec<RestoredKey>,
+    /// The conditions that their heads are unchanged.
+    conditions: Vec<HeadCondition>,
     writes: BTreeMap<StoreKey, PendingWrite>,
     bytes: usize,
 }
@@ -106,7 +121,8 @@ struct PendingKeys<'c> {
 impl PendingKeys<'_> {
     /// Only a node's own services may send a transaction of more than 1,024 actions.
     fn has_room_for(&self, key: &Self, bytes_max: usize) -> bool {
-        self.bytes + key.bytes <= bytes_max && self.writes.len() + key.writes.len() <= CHUNK_CHANGES_MAX
+        let steps = |keys: &Self| keys.writes.len() + keys.conditions.len();
+        self.bytes + key.bytes <= bytes_max && steps(self) + steps(key) <= CHUNK_CHANGES_MAX
     }
 }
 
@@ -117,34 +133,82 @@ impl KeyRestore<'_> {
     }
 
     async fn restore_batch(&self, batch: Vec<ItemChange>) -> Result<(), Error> {
+        let mut remaining = Vec::from_iter(&batch);
+        for _ in 0..ATTEMPTS_MAX {
+            remaining = self.try_restore(&remaining).await?;
+            if remaining.is_empty() {
+                return Ok(());
+            }
+        }
+        remaining.into_iter().for_each(|change| self.writer.note_outdated(change));
+        Ok(())
+    }
+
+    /// Returns the changes of the transactions whose conditions have failed.
+    async fn try_restore<'c>(&self, batch: &[&'c ItemChange]) -> Result<Vec<&'c ItemChange>, Error> {
         let places = batch.iter().flat_map(|change| self.destination.head_keys(&change.name));
-        let (reads, mut heads) =
-            (places.map(|place| ReadRequest::Key((0, place))).collect_set(), ReadCache::default());
+        let reads = places.map(|place| ReadRequest::Key((0, place))).collect_set();
+        let mut heads = ReadCache::default();
         self.store.fill_cache(reads, &mut heads).await.map_err(IntoError::into_error)?;
+        let checks = Vec::from_iter(batch.iter().map(|change| self.check_key(&heads, change)));
+        let checked: Vec<_> = stream::iter(checks).buffered(CONCURRENT_CHECKS_MAX).try_collect().await?;
         let time = self.store.database_client(0).time().await.map_err(IntoError::into_error)?;
-        let (mut view, mut pending) = (TxnView::new(&heads, time), PendingKeys::default());
+        let mut view = TxnView::new(&heads, time);
         view.layout = self.destination.layout;
         view.set_format_level(self.level);
         view.settings.policies[0] = self.policy;
-        for change in &batch {
-            let key = self.prepare_key(&mut view, change).await?;
+        let mut pending = PendingKeys::default();
+        let mut failed = Vec::new();
+        for (&change, conditions) in batch.iter().zip(checked) {
+            let Some(conditions) = conditions else {
+                self.writer.note_outdated(change);
+                continue;
+            };
+            let Some(key) = self.prepare_key(&mut view, change, conditions).await? else {
+                failed.push(change);
+                continue;
+            };
             if !pending.has_room_for(&key, self.commit_bytes_max) {
-                self.commit_keys(std::mem::take(&mut pending), time).await?;
+                failed.extend(self.commit_keys(std::mem::take(&mut pending), time).await?);
             }
             pending.changes.extend(key.changes);
             pending.notices.extend(key.notices);
+            pending.conditions.extend(key.conditions);
             pending.writes.extend(key.writes);
             pending.bytes += key.bytes;
         }
-        self.commit_keys(pending, time).await
+        failed.extend(self.commit_keys(pending, time).await?);
+        Ok(failed)
     }
 
-    /// Returns what is left to commit. A large collection is committed here.
+    /// The conditions for writing a key; `None` if a client has changed it since the comparison.
+    async fn check_key(
+        &self,
+        heads: &ReadCache,
+        change: &ItemChange,
+    ) -> Result<Option<Vec<HeadCondition>>, Error> {
+        let mut conditions = Vec::new();
+        let mut has_head = false;
+        for place in self.destination.head_keys(&change.name) {
+            let head = heads.cached_value(&(0, place.clone())).flatten();
+            has_head |= head.is_some();
+            conditions.push((place, Value::unchanged(head)));
+        }
+        if !has_head && change.current.is_none() {
+            return Ok(Some(conditions));
+        }
+        let found = self.cluster.find_item(&change.name).await?;
+        let is_deleted_already = found.is_none() && change.wanted.is_none();
+        Ok((is_deleted_already || change.is_as_seen(found.as_ref())).then_some(conditions))
+    }
+
+    /// Returns what is left to commit. A large collection is committed here, and yields `None` if its conditions fail.
     async fn prepare_key<'c>(
         &self,
         view: &mut TxnView<'_>,
         change: &'c ItemChange,
-    ) -> Result<PendingKeys<'c>, Error> {
+        mut conditions: Vec<HeadCondition>,
+    ) -> Result<Option<PendingKeys<'c>>, Error> {
         let notice = match &change.wanted {
             None => {
                 view.discard_key(&change.name).map_err(refusal)?;
@@ -153,24 +217,38 @@ impl KeyRestore<'_> {
             Some(wanted) => {
                 let source = self.backup.require_key(&wanted.name).await?;
                 let mut copy = KeyCopy::begin(view, &change.name, source, &self.writer.target().gap);
-                match copy.copy_portion(view, self.portion_bytes()).await? {
-                    true => self.restore_large(view, &mut copy).await?,
-                    false => copy.finish(view)?,
+                if !copy.copy_portion(view, self.portion_bytes()).await? {
+                    copy.finish(view)?;
+                } else if !self.restore_large(view, &mut copy, &std::mem::take(&mut conditions)).await? {
+                    return Ok(None);
                 }
                 self.announcer.notice(change, Some(&copy.source.head))
             }
         };
         let writes = view.take_changes();
-        let bytes = writes.iter().map(change_size).sum();
-        Ok(PendingKeys { changes: vec![change], notices: Vec::from_iter(notice), writes, bytes })
+        let condition_bytes: usize = conditions.iter().map(|(place, _)| place.len()).sum();
+        let bytes = writes.iter().map(change_size).sum::<usize>() + condition_bytes;
+        Ok(Some(PendingKeys {
+            changes: vec![change],
+            notices: Vec::from_iter(notice),
+            conditions,
+            writes,
+            bytes,
+        }))
     }
 
-    async fn restore_large(&self, view: &mut TxnView<'_>, copy: &mut KeyCopy<'_>) -> Result<(), Error> {
+    /// Whether the conditions held.
+    async fn restore_large(
+        &self,
+        view: &mut TxnView<'_>,
+        copy: &mut KeyCopy<'_>,
+        conditions: &[HeadCondition],
+    ) -> Result<bool, Error> {
         let prefixes: BTreeSet<_> =
             copy.collection.iter().map(|collection| collection.item_prefix()).collect_set();
         let ahead = Prewrite { store: &self.store, prefixes: &prefixes, time: view.time() };
-        let result = self.write_ahead_and_commit(&ahead, view, copy).await;
-        if result.as_ref().is_err_and(|error| error.outcome == FailureOutcome::None) {
+        let result = self.write_ahead_and_commit(&ahead, view, copy, conditions).await;
+        if result.as_ref().map_or_else(|error| error.outcome == FailureOutcome::None, |held| !held) {
             ahead.abandon().await;
         }
         result
@@ -181,7 +259,8 @@ impl KeyRestore<'_> {
         ahead: &Prewrite<'_>,
         view: &mut TxnView<'_>,
         copy: &mut KeyCopy<'_>,
-    ) -> Result<(), Error> {
+        conditions: &[HeadCondition],
+    ) -> Result<bool, Error> {
         retry_write(|| ahead.write_markers()).await?;
         loop {
             let portion = view.take_changes();
@@ -192,34 +271,49 @@ impl KeyRestore<'_> {
         }
         copy.finish(view)?;
         let writes = view.take_changes();
-        commit_fenced(self.writer.target(), &|| {
-            ahead.add_to_commit(self.transaction(&writes, ahead.time), &mut 0)
+        try_commit_fenced(self.writer.target(), &|| {
+            ahead.add_to_commit(self.transaction(conditions, &writes, ahead.time), &mut 0)
         })
         .await
     }
 
-    async fn commit_keys(&self, keys: PendingKeys<'_>, time: ClusterTime) -> Result<(), Error> {
-        let PendingKeys { changes, notices, writes, .. } = keys;
-        if !writes.is_empty() {
-            match changes.iter().all(|change| change.wanted.is_none()) {
-                true => self.commit_deletions(writes, time).await?,
-                false => commit_fenced(self.writer.target(), &|| self.transaction(&writes, time)).await?,
-            }
+    /// Returns their changes if a condition has failed.
+    async fn commit_keys<'c>(
+        &self,
+        keys: PendingKeys<'c>,
+        time: ClusterTime,
+    ) -> Result<Vec<&'c ItemChange>, Error> {
+        let PendingKeys { changes, notices, conditions, writes, .. } = keys;
+        let held = if writes.is_empty() {
+            true
+        } else if changes.iter().all(|change| change.wanted.is_none()) {
+            self.commit_deletions(&conditions, writes, time).await?
+        } else {
+            try_commit_fenced(self.writer.target(), &|| self.transaction(&conditions, &writes, time)).await?
+        };
+        if !held {
+            return Ok(changes);
         }
         changes.into_iter().for_each(|change| self.writer.count_applied(change));
         self.announcer.announce(notices).await;
-        Ok(())
+        Ok(Vec::new())
     }
 
-    /// A full space takes no markers, so there this does the sweep's work itself.
+    /// A full space takes no markers, so there this does the sweep's work itself. Returns whether the conditions held.
     async fn commit_deletions(
         &self,
+        conditions: &[HeadCondition],
         mut writes: BTreeMap<StoreKey, PendingWrite>,
         time: ClusterTime,
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
         let (target, mut removed) = (self.writer.target(), Vec::new());
-        match target.fenced(self.transaction(&writes, time)).commit().await.map_err(IntoError::into_error) {
-            Ok(done) if done.held => return Ok(()),
+        match target
+            .fenced(self.transaction(conditions, &writes, time))
+            .commit()
+            .await
+            .map_err(IntoError::into_error)
+        {
+            Ok(done) if done.held => return Ok(true),
             Err(error) if error.outcome != FailureOutcome::None => return Err(error),
             Err(error) if error.code == Code::InsufficientStorage => writes.retain(|(_, key), write| {
                 let marker = write.value.as_ref().and_then(|value| decode_marker_entry(key, value));
@@ -229,14 +323,25 @@ impl KeyRestore<'_> {
             // The next attempt retries or reports it.
             Ok(_) | Err(_) => {}
         }
-        commit_fenced(target, &|| self.transaction(&writes, time)).await?;
-        sweep_collections(self.store.database_client(0), &removed).await.map_err(IntoError::into_error)
+        let held = try_commit_fenced(target, &|| self.transaction(conditions, &writes, time)).await?;
+        if held {
+            sweep_collections(self.store.database_client(0), &removed)
+                .await
+                .map_err(IntoError::into_error)?;
+        }
+        Ok(held)
     }
 
-    fn transaction(&self, writes: &BTreeMap<StoreKey, PendingWrite>, time: ClusterTime) -> Transaction {
+    fn transaction(
+        &self,
+        conditions: &[HeadCondition],
+        writes: &BTreeMap<StoreKey, PendingWrite>,
+        time: ClusterTime,
+    ) -> Transaction {
         let empty = self.store.database_client(0).transaction();
+        let guarded = conditions.iter().fold(empty, |all, (place, unchanged)| all.when(place, *unchanged));
         writes
             .iter()
-            .fold(empty, |transaction, write| self.store.add_change(transaction, &mut 0, write, time))
+            .fold(guarded, |transaction, write| self.store.add_change(transaction, &mut 0, write, time))
     }
 }
