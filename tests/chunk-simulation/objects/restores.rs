@@ -15,8 +15,8 @@ use service_host::dataset::{DataView, DatasetKind, DatasetRestore, ItemFilter, S
 use service_host::{RestoreGap, RestoreTarget};
 use service_objects::Versioning::{Enabled, Suspended};
 use service_objects::{
-    BucketKind, Condition, Error, Expiration, ExpiryProgress, LifecycleRule, ListRequest, ListedVersion,
-    SPACE, UploadKind,
+    Attributes, BucketKind, Condition, Error, Expiration, ExpiryProgress, LifecycleRule, ListRequest,
+    ListedVersion, ObjectPath, SPACE, UploadKind,
 };
 use std::cell::Cell;
 use std::num::NonZeroU64;
@@ -358,6 +358,35 @@ fn a_bucket_is_copied_in_batches() {
         restore.destination.dataset = "copy".to_owned();
         restore.run_and_compare().await;
         assert_eq!(cluster.settle().await, 2);
+    });
+}
+
+/// A restore makes nothing public: a bucket and a file that were closed since the backup stay closed, and copies are private.
+#[test]
+fn a_restore_opens_nothing() {
+    simulate(seeds(1, 1), async |cluster| {
+        let objects = cluster.objects(1);
+        let mut public = Attributes::default();
+        public.headers.insert(Attributes::ACL_HEADER.to_owned(), "public-read".to_owned());
+        objects.put_bytes(&path("a"), "old".into(), public).await.unwrap();
+        for attribute in ["policy", "tagging"] {
+            objects.set_bucket_attribute("bucket", attribute, Some(b"old".to_vec())).await.unwrap();
+        }
+        let mut restore = TestRestore::take_backup(cluster).await;
+        put(&objects, "a", b"private", ALWAYS).await.unwrap();
+        for attribute in ["policy", "tagging"] {
+            objects.set_bucket_attribute("bucket", attribute, None).await.unwrap();
+        }
+        objects.set_bucket_attribute("bucket", "cors", Some(b"new".to_vec())).await.unwrap();
+        for (bucket, attributes) in [("bucket", "cors tagging"), ("copy", "tagging")] {
+            restore.destination.dataset = bucket.to_owned();
+            restore.run_and_compare().await;
+            let found = objects.bucket(bucket).await.unwrap().attributes;
+            assert_eq!(Vec::from_iter(found.into_keys()).join(" "), attributes);
+            let file = objects.get(&ObjectPath::new(bucket, "a").unwrap()).await.unwrap();
+            assert_eq!(file.info.size, 3);
+            assert_eq!(file.attributes, Attributes::default());
+        }
     });
 }
 
