@@ -43,14 +43,15 @@ async fn nothing_builds_on_a_damaged_pack() {
     bytes[MIB / 2] ^= 1;
     std::fs::write(&pack, bytes).expect("the test's own file");
 
-    let refusal = source.flotilla(1, &["backup", &source.path("named"), "--since", &first]).await.stderr;
+    let refusal =
+        source.flotilla(1, &["backup", &source.path("backups/named"), "--since", &first]).await.stderr;
     assert!(refusal.contains("chunks-00001 is damaged"), "{refusal}");
     let (second, done) = nightly(&source, 0, "2").await;
     assert!(done.stderr.contains("a whole backup is made"), "{}", done.stderr);
     check(&second, 0).await;
 
     std::fs::remove_file(&pack).expect("the test's own file");
-    let keys = source.path("keys");
+    let keys = source.path("backups/keys");
     source.flotilla(0, &["backup", &keys, "--since", &first, "--without-files"]).await;
     check(&keys, 0).await;
     target.flotilla(0, &["restore", &first, "--without-files"]).await;
