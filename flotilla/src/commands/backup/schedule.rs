@@ -3,16 +3,19 @@
 use crate::commands::admin::{self, AdminConnectionArgs, EXIT_CODES};
 use crate::commands::backup_error::into_failure;
 use crate::commands::status::backups::describe_backups;
+use common::time::TimeForm;
 use common::units::parse_duration;
 use flotilla_backup::bucket_name;
 use kvserver::service::{BackupScheduleJson, BackupStatusJson};
 use rustix::process::{Signal, getpid, kill_process};
 use serde_json::json;
-use service_cli::arguments::to_millis;
+use service_cli::arguments::{read_time_argument, to_millis};
 use service_cli::{Failure, RouteCall};
 use shardctrler::BackupSchedule;
 use std::io;
 use std::path::Path;
+
+const DAY_MS: u64 = 86_400_000;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXIT_CODES)]
@@ -41,8 +44,8 @@ enum BackupScheduleCommand {
         /// The time between backups: 30m, 6h, 1d
         #[arg(long, value_name = "TIME", default_value = "1d", value_parser = parse_interval_ms)]
         every: u64,
-        /// The time of day in UTC from which the intervals count
-        #[arg(long, value_name = "HH:MM", default_value = "03:00", value_parser = parse_time_of_day_ms)]
+        /// The time of day from which the intervals count; local time unless it names a zone
+        #[arg(long, value_name = "HH:MM", default_value = "03:00 UTC", value_parser = parse_time_of_day_ms)]
         at: u64,
         /// Keep this many backups, and those that they build on
         #[arg(long, value_name = "COUNT", default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..))]
@@ -120,9 +123,26 @@ pub(crate) fn parse_interval_ms(text: &str) -> Result<u64, String> {
         .ok_or_else(|| "expected 1s to 366d, with its unit".to_owned())
 }
 
+/// The time after midnight UTC, by the zone's offset of today.
 fn parse_time_of_day_ms(text: &str) -> Result<u64, String> {
-    match text.split_once(':').map(|(hour, minute)| (hour.parse::<u64>(), minute.parse::<u64>())) {
-        Some((Ok(hour @ 0..24), Ok(minute @ 0..60))) => Ok((hour * 60 + minute) * 60_000),
-        _ => Err("expected a time from 00:00 to 23:59".to_owned()),
+    let time = read_time_argument(text).map_err(|failure| failure.to_string())?;
+    if time.form != TimeForm::TimeOfDay {
+        return Err("expected a time of day without a date, such as 03:00 or '03:00 UTC'".to_owned());
+    }
+    Ok(time.unix_ms % DAY_MS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The schedule stores a time of day in UTC, also where that falls on another date.
+    #[test]
+    fn times_of_day_become_utc() {
+        assert_eq!(parse_time_of_day_ms("3:00 UTC"), Ok(3 * 3_600_000));
+        assert_eq!(parse_time_of_day_ms("00:30 +02:00"), Ok(DAY_MS - 5_400_000));
+        for wrong in ["24:30 UTC", "3", "2027-01-04 03:00 UTC", "+1h"] {
+            parse_time_of_day_ms(wrong).expect_err(wrong);
+        }
     }
 }
