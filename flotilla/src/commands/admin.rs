@@ -105,10 +105,11 @@ pub(crate) struct AdminCommandArgs<C: clap::Subcommand> {
 /// Sends the request to the first reachable node and prints the response as `text` or JSON.
 pub(crate) async fn request_and_print<T: DeserializeOwned>(
     args: &AdminConnectionArgs,
-    asking: RouteCall,
+    mut asking: RouteCall,
     text: impl FnOnce(&T) -> String,
 ) -> Result<(), Failure> {
-    let answer = send_admin_request(args, &asking).await?;
+    let body = asking.fetch_body(args).await?;
+    let answer = String::from_utf8_lossy(&body);
     print_response(args, &answer, || Ok(text(&parse_json_response(&asking, &answer)?)))
 }
 
@@ -151,7 +152,7 @@ pub(crate) async fn request_and_confirm(
     asking: RouteCall,
     done: &str,
 ) -> Result<(), Failure> {
-    send_admin_request(args, &asking).await?;
+    asking.send(args).await?;
     print_response(args, "{}", || Ok(format!("{done}\n")))
 }
 
@@ -387,7 +388,7 @@ async fn read_response(
         {
             Failure::Missing(detail)
         }
-        Some("none") => Failure::Failed(detail),
+        Some("none") => Failure::from_unconfirmed_loss(&problem).unwrap_or(Failure::Failed(detail)),
         _ => unknown_outcome_failure(asking, format!("answered {status}: {detail}")),
     };
     Ok(AdminSuccessOrRejection::Rejection { code, failure })

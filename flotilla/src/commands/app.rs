@@ -3,7 +3,6 @@
 mod environment;
 mod profile;
 
-use crate::commands::kv::{ask_confirmation, require_terminal};
 use crate::commands::token::finish_rotation_call;
 use access::ServiceScope;
 use applications::{
@@ -296,8 +295,8 @@ async fn delete(client: &Client, nodes: &NodesFlag, name: &str, yes: bool) -> Re
     let admin = ApplicationAdminClient::new(client, name)?;
     if !yes {
         admin.record().await?;
-        require_terminal(format!("the token and the routes of {name}"))?;
-        ask_confirmation(format!("Revoke the token of {name} and remove its routes? [y/N] ")).await?;
+        service_cli::confirm_loss(&format!("this revokes the token of {name} and removes its routes"), "")
+            .await?;
     }
     let data = admin.delete().await?;
     if let Err(failure) = ApplicationProfile::new(client, nodes, name)?.delete() {

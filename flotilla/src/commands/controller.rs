@@ -1,7 +1,6 @@
 //! `flotilla controller rebuild`: shows a node's plan for a new controller, and has it executed.
 
 use crate::commands::admin::{self, AdminConnectionArgs};
-use crate::commands::kv::{ask_confirmation, require_terminal};
 use kvserver::service::{ControllerMapJson, ControllerRebuildJson};
 use service_cli::arguments::parse_timeout;
 use service_cli::output::{OutputFormat, write_stderr};
@@ -49,8 +48,7 @@ pub(crate) async fn run(args: ControllerArgs) -> Result<(), Failure> {
     let preview = describe_plan(&request_rebuild(admin, false).await?);
     write_stderr(&preview).map_err(Failure::from_error)?;
     if !yes {
-        require_terminal("what is left of the old controller")?;
-        ask_confirmation("Rebuild the controller? [y/N] ".to_owned()).await?;
+        service_cli::confirm_loss("this replaces what is left of the old controller", "").await?;
     }
     let rebuilt = request_rebuild(admin, true).await?;
     if describe_plan(&rebuilt) != preview {

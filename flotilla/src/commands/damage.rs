@@ -1,7 +1,6 @@
 //! `flotilla damage …`: lists the data that has lost chunks or values, and gives it up.
 
 use crate::commands::admin::{self, AdminCommandArgs, AdminConnectionArgs};
-use crate::commands::kv::{ask_confirmation, require_terminal};
 use clap::Subcommand;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -110,9 +109,8 @@ async fn give_up(admin: &AdminConnectionArgs, filter: &DamageFilter, yes: bool) 
         ));
     }
     if !yes && !items.is_empty() {
-        require_terminal(format!("{} damaged items", items.len()))?;
-        print_note(format_items(&items).trim_end());
-        ask_confirmation(format!("Delete these {} items for good? [y/N] ", items.len())).await?;
+        let loss = format!("this deletes {} damaged items for good", items.len());
+        service_cli::confirm_loss(&loss, &format_items(&items)).await?;
     }
     let mut given_up = Vec::new();
     for batch in items.chunks(GIVE_UP_BATCH) {

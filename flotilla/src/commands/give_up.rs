@@ -5,7 +5,6 @@ use crate::commands::admin::{self, AdminConnectionArgs};
 use crate::commands::backup::storage::StorageArgs;
 use crate::commands::backup_error::from_failure;
 use crate::commands::interruption::{interruptible, run_until_signal};
-use crate::commands::kv::{ask_confirmation, require_terminal};
 use crate::commands::observer::TerminalObserver;
 use flotilla_backup::{GIVEN_UP_PATH, GiveUpOptions, REVISIONS_ABOVE_MAX, give_up_groups};
 use kvserver::service::GivenUpGroupJson;
@@ -85,8 +84,8 @@ pub(crate) async fn forget(
     is_confirmed: bool,
 ) -> Result<(), Failure> {
     if !is_confirmed {
-        require_terminal(format!("what is left of g{group}"))?;
-        ask_confirmation(format!("Delete the replicas of g{group} from all disks? [y/N] ")).await?;
+        service_cli::confirm_loss(&format!("this deletes what is left of g{group} from all disks"), "")
+            .await?;
     }
     let request = RouteCall::delete(format!("{GIVEN_UP_PATH}/{group}"));
     admin::request_map_change(admin, request, &format!("the nodes delete their replicas of g{group}")).await

@@ -16,7 +16,6 @@ mod who;
 
 use arguments::{argument_bytes, key_parser};
 use clap::{Args, Subcommand};
-pub(crate) use delete::{ask_confirmation, require_terminal};
 use service_cli::arguments::parse_duration;
 use service_cli::output::OutputFormat;
 use service_cli::{Failure, NodesFlag};

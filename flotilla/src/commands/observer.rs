@@ -2,15 +2,14 @@
 
 use crate::commands::backup_error::from_failure;
 use crate::commands::kv::progress::progress_bar;
-use crate::commands::kv::{ask_confirmation, require_terminal};
 use crate::commands::offline::OfflineReport;
 use flotilla_backup::{Observer, Progress, Question, Stage};
 use futures_util::future::LocalBoxFuture;
 use indicatif::ProgressBar;
 use kvserver::offline::StoppedCluster;
-use service_cli::Failure;
 use service_cli::output::write_stderr;
 use service_cli::terminal::print_stderr;
+use service_cli::{Failure, confirm_loss, require_terminal};
 
 pub(crate) const OTHER_HISTORY_ADVICE: &str =
     "to save the other history, run the command again with only its directories";
@@ -61,15 +60,10 @@ impl TerminalObserver {
         }
         match question {
             _ if self.is_confirmed => Ok(()),
-            Question::ReplaceData => {
-                require_terminal("what was written there since the backup")?;
-                ask_confirmation("Put this back, and lose what was written there since? [y/N] ".to_owned())
-                    .await
-            }
+            Question::ReplaceData => confirm_loss("this removes what was written there since the backup", "").await,
             Question::DropHistory(cluster) => confirm_history(cluster).await,
             Question::GiveUp { groups, .. } => {
-                require_terminal(format!("{groups} with its data"))?;
-                ask_confirmation(format!("Give up {groups}? [y/N] ")).await
+                confirm_loss(&format!("this gives up {groups} with its data"), "").await
             }
         }
     }
@@ -77,11 +71,8 @@ impl TerminalObserver {
 
 /// Shows both histories, and asks whether to go on with the chosen one.
 async fn confirm_history(cluster: &StoppedCluster) -> Result<(), Failure> {
-    write_stderr(&format!("{}\n\n{OTHER_HISTORY_ADVICE}\n", OfflineReport::new(cluster)))
-        .map_err(Failure::from_error)?;
-    require_terminal("the writes of one history from the backup")?;
-    let answer = ask_confirmation("Write the backup without the other history? [y/N] ".to_owned()).await;
-    answer.map_err(|_| Failure::Failed("nothing was written".to_owned()))
+    let listing = format!("{}\n\n{OTHER_HISTORY_ADVICE}\n", OfflineReport::new(cluster));
+    confirm_loss("this leaves the writes of one history out of the backup", &listing).await
 }
 
 struct StageBar(ProgressBar);

@@ -99,9 +99,9 @@ pub(crate) fn run(args: ProfileArgs, invocation: &GlobalFlagsAndEnv) -> Result<(
         }
         ProfileCommand::Delete { name, yes } => {
             if !yes && store.load(&name)?.token.is_some() {
-                return Err(Failure::Failed(format!(
-                    "{name} may hold the only copy of its token: add --yes"
-                )));
+                let loss =
+                    format!("this deletes the profile {name}, which may hold the only copy of its token");
+                block_on(1, service_cli::confirm_loss(&loss, ""))??;
             }
             store.delete(&name)?;
             (name, "is deleted".to_owned())

@@ -1,7 +1,6 @@
 //! `flotilla space …`: manages named keyspaces with their own limits and permissions.
 
 use crate::commands::admin::{self, AdminCommandArgs, AdminConnectionArgs};
-use crate::commands::kv::{ask_confirmation, require_terminal};
 use clap::{Subcommand, ValueEnum};
 use kvserver::service::{AccessJson, NewSpaceJson, SpaceChangeJson, SpaceJson, SpacesJson};
 use serde_json::json;
@@ -169,8 +168,7 @@ async fn delete_space(admin: &AdminConnectionArgs, args: DeleteSpaceArgs) -> Res
     let DeleteSpaceArgs { name, yes } = args;
     let request = RouteCall::delete(space_path(&name)?).reporting_missing();
     if !yes {
-        require_terminal(format!("every key in {name}"))?;
-        ask_confirmation(format!("Remove the space {name} with all its keys? [y/N] ")).await?;
+        service_cli::confirm_loss(&format!("this removes the space {name} with all its keys"), "").await?;
     }
     admin::request_map_change(admin, request, &format!("{name} is gone, its keys are being freed")).await
 }

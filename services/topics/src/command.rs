@@ -17,7 +17,7 @@ use group::{DeleteGroupsArgs, GroupCommand};
 use service_cli::arguments::parse_timeout;
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::terminal::{format_bytes, format_table, print_note, print_text};
-use service_cli::{CliCommand, CommandHelpGroup, Failure, NodesFlag};
+use service_cli::{CliCommand, CommandHelpGroup, Failure, NodesFlag, confirm_loss};
 use service_host::html::url_encode;
 use service_recipes::to_json;
 use std::time::Duration;
@@ -222,7 +222,7 @@ async fn delete(client: &Client, DeleteArgs { topic, yes }: DeleteArgs) -> Resul
     let TopicDescription { partitions, .. } =
         topics_call(Method::GET, &format!("{path}?groups=false")).fetch(client).await?;
     if !yes && partitions.iter().any(|partition| partition.start_offset < partition.end_offset) {
-        return Err(Failure::from_error(format!("the topic {topic} holds records; --yes deletes them")));
+        confirm_loss(&format!("this deletes the topic {topic}, which holds records"), "").await?;
     }
     topics_call(Method::DELETE, &path).send(client).await.map(drop)
 }

@@ -7,7 +7,7 @@ use client::Client;
 use serde_json::{Value, json};
 use service_cli::arguments::{parse_duration, to_millis};
 use service_cli::terminal::format_table;
-use service_cli::{Failure, ResourceFlags, RouteCall};
+use service_cli::{Failure, ResourceFlags, RouteCall, confirm_loss};
 
 /// List, configure and delete trees, the versioned keyspaces of the etcd endpoint.
 #[derive(Debug, clap::Args)]
@@ -48,8 +48,8 @@ enum TreeAction {
     Delete {
         /// The tree
         name: String,
-        /// Confirm that all its data goes
-        #[arg(long, required = true)]
+        /// Do not ask for confirmation
+        #[arg(long)]
         yes: bool,
     },
 }
@@ -69,7 +69,11 @@ pub(crate) async fn run(TreeArgs { action, flags }: TreeArgs) -> Result<(), Fail
             vec![serde_json::from_value(tree).map_err(Failure::from_error)?]
         }
         TreeAction::Rewind(args) => return rewind_tree(&client, args, flags.output).await,
-        TreeAction::Delete { name, .. } => {
+        TreeAction::Delete { name, yes } => {
+            if !yes {
+                confirm_loss(&format!("this deletes the tree {name} with its keys, leases and history"), "")
+                    .await?;
+            }
             change_tree(&client, Method::DELETE, &name, String::new()).await?;
             return Ok(flags
                 .output

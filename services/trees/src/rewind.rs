@@ -2,11 +2,11 @@
 
 use client::Client;
 use serde_json::{Value, json};
-use service_cli::Failure;
 use service_cli::escape::escape_line;
 use service_cli::output::OutputFormat;
-use service_cli::terminal::{ask_yes_or_no, print_note};
-use std::io::{self, IsTerminal};
+use service_cli::terminal::print_note;
+use service_cli::{Failure, confirm_loss};
+use std::io;
 use tree_restore::{RewindAction, RewindObserver, TreeRewind};
 
 #[derive(Debug, clap::Args)]
@@ -86,18 +86,8 @@ async fn print_preview(rewind: &TreeRewind, output: OutputFormat) -> Result<(), 
 async fn confirm_rewind(rewind: &TreeRewind, args: &RewindArgs) -> Result<(), Failure> {
     let mut tally = RewindTally::default();
     rewind.preview(&mut tally).await.map_err(to_failure)?;
-    let what = format!("the tree {} back to revision {} ({})", args.name, args.to, tally.to_text());
-    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-        return Err(Failure::Usage(format!(
-            "this puts {what}: say --yes, since there is no terminal to ask on"
-        )));
-    }
-    let answer = common::task::spawn_blocking(move || ask_yes_or_no(&format!("Put {what}? [y/N] ")));
-    if answer.await.map_err(Failure::from_error)?? {
-        Ok(())
-    } else {
-        Err(Failure::Failed("nothing was changed".into()))
-    }
+    let loss = format!("this puts the tree {} back to revision {} ({})", args.name, args.to, tally.to_text());
+    confirm_loss(&loss, "").await
 }
 
 fn parse_revision(text: &str) -> Result<u64, &'static str> {

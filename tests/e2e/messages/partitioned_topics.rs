@@ -225,7 +225,7 @@ async fn the_command_produces_and_consumes(nodes: &SecuredCluster) {
     assert!(
         topic("ls --output json", 0).await.contains(r#"{"name":"shell","partition_count":2,"config":{}}"#)
     );
-    topic("rm shell", 1).await;
+    topic("rm shell", 2).await;
     topic("rm shell --yes", 0).await;
 }
 

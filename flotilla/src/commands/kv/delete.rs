@@ -11,9 +11,8 @@ use client::{Client, FailureOutcome, Page, PrefixDeletionError, Range};
 use serde_json::json;
 use service_cli::output::OutputFormat;
 use service_cli::signals::ShutdownSignalReceiver;
-use service_cli::{Failure, ShutdownSignal};
+use service_cli::{Failure, ShutdownSignal, confirm_loss, require_terminal};
 use std::ffi::OsString;
-use std::io::IsTerminal;
 use std::pin::pin;
 
 pub(crate) const HELP: &str = "Examples:
@@ -71,7 +70,7 @@ impl DeleteArgs {
         if self.key.is_some() || self.yes {
             Ok(())
         } else {
-            require_terminal(PrefixToDelete::from_args(self))
+            require_terminal(&format!("this removes {}", PrefixToDelete::from_args(self)))
         }
     }
 }
@@ -105,9 +104,7 @@ pub(super) async fn run(client: &Client, output: OutputFormat, args: DeleteArgs)
     if !args.yes {
         let range = Range { page_records: PREVIEW_KEYS, ..Range::prefix(&what.prefix) };
         match client.scan(range).next_page().await? {
-            Some(page) if !page.records.is_empty() => {
-                ask_confirmation(confirmation_prompt(&what, &page)).await?
-            }
+            Some(page) if !page.records.is_empty() => confirm_loss(&describe_loss(&what, &page), "").await?,
             _ => {}
         }
     }
@@ -116,14 +113,14 @@ pub(super) async fn run(client: &Client, output: OutputFormat, args: DeleteArgs)
     Ok(output.write_text_or_json(format!("{removed} keys deleted"), json!({ "deleted": removed }))?)
 }
 
-/// The confirmation prompt, based on the first page.
-fn confirmation_prompt(what: &PrefixToDelete, page: &Page) -> String {
+/// What the deletion removes, based on the first page.
+fn describe_loss(what: &PrefixToDelete, page: &Page) -> String {
     let count = page.records.len();
     let keys: Vec<String> =
         page.records.iter().take(SHOWN_KEYS).map(|record| format_key(&record.key)).collect();
     let more = if count > SHOWN_KEYS || page.cursor.is_some() { ", …" } else { "" };
     let least = if page.cursor.is_some() { "more than " } else { "" };
-    format!("This removes {what}, {least}{count}: {}{more}\nRemove them? [y/N] ", keys.join(", "))
+    format!("this removes {what}, {least}{count}: {}{more}", keys.join(", "))
 }
 
 /// A key, escaped and shortened for a terminal.
@@ -131,24 +128,6 @@ fn format_key(key: &[u8]) -> String {
     let text = String::from_utf8_lossy(key);
     let cut = if text.chars().count() > SHOWN_CHARS { "…" } else { "" };
     format!("\"{}{cut}\"", text.chars().take(SHOWN_CHARS).collect::<String>().escape_debug())
-}
-
-/// Refuses to remove `what` if there is no terminal on which to [`ask_confirmation`] it.
-pub(crate) fn require_terminal(what: impl std::fmt::Display) -> Result<(), Failure> {
-    if std::io::stdin().is_terminal() && std::io::stderr().is_terminal() {
-        return Ok(());
-    }
-    Err(Failure::Usage(format!("this removes {what}: say --yes, since there is no terminal to ask on")))
-}
-
-/// Asks for confirmation on the terminal.
-pub(crate) async fn ask_confirmation(question: String) -> Result<(), Failure> {
-    let answer = common::task::spawn_blocking(move || service_cli::terminal::ask_yes_or_no(&question));
-    if answer.await.map_err(Failure::from_error)?? {
-        Ok(())
-    } else {
-        Err(Failure::Failed("nothing was removed".into()))
-    }
 }
 
 /// Returns the number of keys deleted.
@@ -227,13 +206,13 @@ mod tests {
             Page { records, cursor }
         };
         let what = PrefixToDelete { prefix: b"a/".to_vec() };
-        let few = confirmation_prompt(&what, &page(2, false));
+        let few = describe_loss(&what, &page(2, false));
         assert!(
-            few.starts_with(r#"This removes all keys that start with "a/", 2: "a/0\u{1b}", "a/1\u{1b}""#),
+            few.starts_with(r#"this removes all keys that start with "a/", 2: "a/0\u{1b}", "a/1\u{1b}""#),
             "{few}"
         );
-        let many = confirmation_prompt(&PrefixToDelete { prefix: vec![] }, &page(1_000, true));
-        assert!(many.starts_with("This removes every key of the cluster, more than 1000: "), "{many}");
-        assert!(many.contains(", …\n") && !many.contains('\u{1b}'), "{many}");
+        let many = describe_loss(&PrefixToDelete { prefix: vec![] }, &page(1_000, true));
+        assert!(many.starts_with("this removes every key of the cluster, more than 1000: "), "{many}");
+        assert!(many.ends_with(", …") && !many.contains('\u{1b}'), "{many}");
     }
 }

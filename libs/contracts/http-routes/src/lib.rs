@@ -19,6 +19,7 @@ mod axum_router;
 mod body_formats;
 mod client_body;
 pub mod conditions;
+mod confirmation;
 mod doc;
 mod interrupted_body;
 mod metrics;
@@ -37,6 +38,7 @@ mod table;
 pub use axum_router::{ServiceRoute, into_router, registered_path_patterns, routes_from_router};
 pub use body_formats::{BodyFormats, decode_text_body, decoded_bytes_max};
 pub use client_body::{BodyProgress, ClientBody, broken_body_problem, poll_client_frame};
+pub use confirmation::{CONFIRM, CONFIRMATION_REQUIRED, ConfirmQuery, Confirmation};
 pub use doc::{BodyContentDoc, ParameterDoc, ResponseDoc, ResponseHeaderDoc, RouteDoc};
 pub use interrupted_body::interrupt_body;
 #[doc(hidden)]

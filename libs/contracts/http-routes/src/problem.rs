@@ -39,6 +39,15 @@ pub struct Problem {
     pub current: Option<Version>,
     /// A header that says what the server would accept. Boxed, because every handler's `Result` has room for a problem.
     hint: Option<Box<(HeaderName, HeaderValue)>>,
+    /// What the request must confirm.
+    loss: Option<Box<UnconfirmedLoss>>,
+}
+
+/// What a change would discard, and the id that confirms it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct UnconfirmedLoss {
+    pub(crate) description: String,
+    pub(crate) id: String,
 }
 
 /// Every code of the node's own routes. A generated client cannot read a problem with another one.
@@ -101,6 +110,7 @@ const CODES: &[&str] = &[
     "level_too_low",
     "earlier_build",
     "transfer_refused",
+    "confirmation_required",
 ];
 
 /// The document's members, in their order.
@@ -122,6 +132,14 @@ pub(crate) struct ProblemDocument<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "u64")]
     version: Option<u64>,
+    /// With confirmation_required: what the change would discard.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    loss: Option<&'a str>,
+    /// With confirmation_required: the value of the parameter `confirm` that accepts this loss.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    confirmation: Option<&'a str>,
     /// Missing only with `https_required`.
     #[serde(skip_serializing_if = "String::is_empty")]
     request_id: String,
@@ -159,7 +177,7 @@ impl Problem {
         detail: impl Into<String>,
     ) -> Self {
         let (code, detail, outcome) = (code.into(), detail.into(), FailureOutcome::None);
-        Self { status, code, detail, retryable: false, outcome, current: None, hint: None }
+        Self { status, code, detail, retryable: false, outcome, current: None, hint: None, loss: None }
     }
 
     /// The request is malformed.
@@ -212,6 +230,14 @@ impl Problem {
         Self::from(Error::new(Code::VersionMismatch { current }, message))
     }
 
+    pub(crate) fn confirmation_required(loss: UnconfirmedLoss) -> Self {
+        let detail =
+            format!("{}; to accept that, repeat the request with confirm={}", loss.description, loss.id);
+        let problem =
+            Self::new_with_code(StatusCode::CONFLICT, ProblemCode::ConfirmationRequired.name(), detail);
+        Self { loss: Some(Box::new(loss)), ..problem }
+    }
+
     /// An invariant failed, as when a reply does not fit its request.
     pub fn internal(detail: &'static str, outcome: FailureOutcome) -> Self {
         Self::from(Error { code: Code::Internal, outcome, message: detail.into() })
@@ -255,6 +281,8 @@ impl Problem {
             retryable: self.retryable,
             outcome: self.outcome.name(),
             version: self.current.map(|version| version.0),
+            loss: self.loss.as_ref().map(|loss| loss.description.as_str()),
+            confirmation: self.loss.as_ref().map(|loss| loss.id.as_str()),
             request_id: request_id.to_string(),
         };
         serde_json::to_vec(&document).expect("a document of strings and numbers is always JSON").into()

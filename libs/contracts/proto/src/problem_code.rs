@@ -12,6 +12,8 @@ pub enum ProblemCode {
     EpochAhead,
     /// The request needs a finished upgrade.
     LevelTooLow,
+    /// The change would discard something that the request does not name, and the request does not confirm that.
+    ConfirmationRequired,
     /// The caller must slow down.
     Overloaded,
     /// A disk or an invariant failed on the node.
@@ -26,6 +28,7 @@ impl ProblemCode {
             Self::HttpsRequired,
             Self::EpochAhead,
             Self::LevelTooLow,
+            Self::ConfirmationRequired,
             Self::Overloaded,
             Self::Internal,
         ]
@@ -40,6 +43,7 @@ impl ProblemCode {
             Self::HttpsRequired => "https_required",
             Self::EpochAhead => "epoch_ahead",
             Self::LevelTooLow => "level_too_low",
+            Self::ConfirmationRequired => "confirmation_required",
             Self::Overloaded => "overloaded",
             Self::Internal => "internal",
         }

@@ -32,6 +32,14 @@ pub enum Failure {
     /// The conditions of a transaction did not hold.
     #[error("the conditions did not hold: nothing was done")]
     NotHeld,
+    /// A node refused a change until its loss is confirmed. A [`RouteCall`](crate::RouteCall) then asks, and sends it again.
+    #[error("{loss}")]
+    Unconfirmed {
+        /// What the change would discard.
+        loss: String,
+        /// The value of the parameter `confirm` that accepts this loss.
+        confirmation: String,
+    },
     /// A write may have happened.
     #[error("{0}")]
     Unknown(String),
@@ -107,7 +115,7 @@ impl Failure {
         ExitCode::from(match self {
             Self::ClosedPipe => 0,
             Self::Failed(_) | Self::Full(_) | Self::Outdated(_) => 1,
-            Self::Usage(_) => 2,
+            Self::Usage(_) | Self::Unconfirmed { .. } => 2,
             Self::NotFound | Self::Missing(_) | Self::Permanent(_) => 3,
             Self::VersionMismatch(_) | Self::NotHeld => PRECONDITION_EXIT_CODE,
             Self::Unknown(_) => 5,

@@ -27,6 +27,7 @@ pub mod arguments;
 pub mod atomic_file;
 pub mod cause;
 mod command;
+mod confirmation;
 pub mod credentials;
 pub mod escape;
 mod failure;
@@ -45,6 +46,7 @@ pub mod signals;
 pub mod terminal;
 
 pub use command::{CliCommand, CommandHelpGroup, block_on};
+pub use confirmation::{confirm_loss, require_terminal};
 pub use failure::{Failure, ShutdownSignal};
 pub use invocation::GlobalFlagsAndEnv;
 pub use nodes::NodesFlag;

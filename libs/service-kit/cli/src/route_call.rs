@@ -1,8 +1,10 @@
 //! A command's call to an HTTP route, and the message and exit code of its failure.
 //!
-//! A [`RouteSender`] chooses the node. None repeats a change, since that could undo another admin's. Only the decoding is generic,
-//! so each command compiles little of this.
+//! A [`RouteSender`] chooses the node. None repeats a change, since that could undo another admin's. If the node refuses a
+//! change until its loss is confirmed, the call asks the user and sends it again. Only the decoding is generic, so each command
+//! compiles little of this.
 
+use crate::confirmation::confirm_loss;
 use crate::escape::escape_line;
 use crate::failure::Failure;
 use bytes::Bytes;
@@ -28,6 +30,10 @@ pub struct RouteCall {
     params: Vec<String>,
     body: Bytes,
     reports_missing: bool,
+    /// `--yes`.
+    accepts_any_loss: bool,
+    /// The parameter `confirm`. Only a node that has asked for it gets it, because earlier releases refuse it.
+    confirmation: Option<String>,
     if_unknown: String,
     read_failure: fn(client::Error) -> Failure,
     decode_failure: fn(serde_json::Error) -> Failure,
@@ -68,6 +74,8 @@ impl RouteCall {
             params: Vec::new(),
             body: Bytes::new(),
             reports_missing: false,
+            accepts_any_loss: false,
+            confirmation: None,
             if_unknown: "the change may have taken effect".to_owned(),
             read_failure: Failure::from,
             decode_failure: unreadable_answer,
@@ -115,6 +123,11 @@ impl RouteCall {
         Self { reports_missing: true, ..self }
     }
 
+    /// With `yes`, confirms whatever the change would discard, without asking.
+    pub fn confirmed(self, yes: bool) -> Self {
+        Self { accepts_any_loss: yes, ..self }
+    }
+
     /// Replaces the failure of a read, which by default has advice on connecting.
     #[doc(hidden)]
     pub fn on_read_error(self, read_failure: fn(client::Error) -> Failure) -> Self {
@@ -131,8 +144,8 @@ impl RouteCall {
     ///
     /// # Errors
     /// As [`send`](Self::send), or the response is no `T`.
-    pub async fn fetch<T: DeserializeOwned>(self, sender: &dyn RouteSender) -> Result<T, Failure> {
-        serde_json::from_slice(&sender.exchange(&self).await?)
+    pub async fn fetch<T: DeserializeOwned>(mut self, sender: &dyn RouteSender) -> Result<T, Failure> {
+        serde_json::from_slice(&self.fetch_body(sender).await?)
             .map_err(|error| sender.decode_failure(&self, error))
     }
 
@@ -140,8 +153,26 @@ impl RouteCall {
     ///
     /// # Errors
     /// The node's refusal; [`Failure::Unknown`] if a change may have taken effect.
-    pub async fn send(self, sender: &dyn RouteSender) -> Result<Value, Failure> {
-        Ok(json_or_null(&sender.exchange(&self).await?))
+    pub async fn send(mut self, sender: &dyn RouteSender) -> Result<Value, Failure> {
+        Ok(json_or_null(&self.fetch_body(sender).await?))
+    }
+
+    /// Like [`send`](Self::send), but returns the response's bytes.
+    ///
+    /// # Errors
+    /// As `send`.
+    pub async fn fetch_body(&mut self, sender: &dyn RouteSender) -> Result<Bytes, Failure> {
+        // The user is asked again if somebody has changed the loss meanwhile.
+        loop {
+            self.confirmation = Some(match sender.exchange(self).await {
+                Err(Failure::Unconfirmed { loss, confirmation }) if !self.accepts_any_loss => {
+                    confirm_loss(&loss, "").await?;
+                    confirmation
+                }
+                Err(Failure::Unconfirmed { .. }) if self.confirmation.is_none() => "true".to_owned(),
+                result => return result,
+            });
+        }
     }
 
     /// Like [`send`](Self::send) for a change, for a caller that has its own wording of the client's errors.
@@ -165,7 +196,9 @@ impl RouteCall {
 
     /// The path and query. The sender's own `NAME=VALUE` comes first.
     pub fn target(&self, sender_param: Option<&str>) -> String {
-        let params = Vec::from_iter(sender_param.into_iter().chain(self.params.iter().map(String::as_str)));
+        let confirm = self.confirmation.as_ref().map(|value| format!("confirm={value}"));
+        let own = self.params.iter().chain(&confirm).map(String::as_str);
+        let params = Vec::from_iter(sender_param.into_iter().chain(own));
         if params.is_empty() { self.path.clone() } else { format!("{}?{}", self.path, params.join("&")) }
     }
 
@@ -221,7 +254,8 @@ impl RouteCall {
         let problem = json_or_null(body);
         let text = |member: &str| problem[member].as_str().unwrap_or_default();
         match text("outcome") {
-            "none" => refusal_failure(status, text("code"), text("detail")),
+            "none" => Failure::from_unconfirmed_loss(&problem)
+                .unwrap_or_else(|| refusal_failure(status, text("code"), text("detail"))),
             _ => self.unknown_outcome(format!("{node} answered {status}: {}", text("detail"))),
         }
     }
@@ -275,6 +309,31 @@ mod tests {
         let call = RouteCall::get("/v1/audit");
         assert_eq!(call.target(None), "/v1/audit");
         assert_eq!(call.with_param("a", 1).with_param("b", 2).target(Some("t=3")), "/v1/audit?t=3&a=1&b=2");
+    }
+
+    /// Refuses every call as unconfirmed, and records its target.
+    #[derive(Default)]
+    struct RefusingSender(std::sync::Mutex<Vec<String>>);
+
+    impl RouteSender for RefusingSender {
+        fn exchange<'a>(&'a self, call: &'a RouteCall) -> BoxFuture<'a, Result<Bytes, Failure>> {
+            self.0.lock().unwrap().push(call.target(None));
+            let body = br#"{"outcome":"none","code":"confirmation_required","loss":"l","confirmation":"0a"}"#;
+            Box::pin(async { Err(call.change_failure("n:1", StatusCode::CONFLICT, body)) })
+        }
+
+        fn decode_failure(&self, _: &RouteCall, error: serde_json::Error) -> Failure {
+            unreadable_answer(error)
+        }
+    }
+
+    /// `--yes` confirms a loss only after a node has asked for that, and only once.
+    #[tokio::test]
+    async fn yes_answers_a_refusal_once() {
+        let sender = RefusingSender::default();
+        let failure = RouteCall::put("/v1/a", "{}").confirmed(true).send(&sender).await.unwrap_err();
+        assert_eq!(failure.exit_code(), ExitCode::from(2));
+        assert_eq!(*sender.0.lock().unwrap(), ["/v1/a", "/v1/a?confirm=true"]);
     }
 
     /// A failed change has an unknown outcome unless the node says otherwise, and a missing route is no missing resource.

@@ -8,15 +8,6 @@ use unicode_width::UnicodeWidthStr;
 
 pub use common::units::{format_bytes, format_duration_ms};
 
-/// Asks on stderr, and blocks until a line answers. Only `y` and `yes` agree.
-#[doc(hidden)]
-pub fn ask_yes_or_no(question: &str) -> Result<bool, Failure> {
-    let mut answer = String::new();
-    let asked = output::write_stderr(question).and_then(|()| io::stdin().read_line(&mut answer));
-    asked.map_err(|error| Failure::Failed(format!("cannot ask: {error}")))?;
-    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
-}
-
 /// Prints `text` with control characters escaped; adds no line break.
 pub fn print_text(text: &str) -> Result<(), Failure> {
     ignore_closed_pipe(output::write_text(text))

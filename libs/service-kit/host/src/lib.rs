@@ -156,9 +156,10 @@ pub use host::{HealthProblem, NavGroup, SearchHit, SearchRequest, SearchResults}
 pub use http::{HttpPeer, ListenerRoutes, VerifiedCertificate};
 pub use http_client::external_http_client;
 pub use http_routes::{
-    BodyContentDoc, BodyFormats, DocumentedInput, DocumentedOutput, LongPoll, ParameterDoc, Problem,
-    ReservedBody, ResponseBodyDoc, ResponseDoc, ResponseHeaderDoc, RouteDoc, SIGN_IN, ServiceRoute,
-    decode_text_body, into_router, relative_url, with_relative_urls,
+    BodyContentDoc, BodyFormats, CONFIRMATION_REQUIRED, ConfirmQuery, Confirmation, DocumentedInput,
+    DocumentedOutput, LongPoll, ParameterDoc, Problem, ReservedBody, ResponseBodyDoc, ResponseDoc,
+    ResponseHeaderDoc, RouteDoc, SIGN_IN, ServiceRoute, decode_text_body, into_router, relative_url,
+    with_relative_urls,
 };
 pub use listener::Listener;
 pub use log_tail::{LogLine, LogTail, UnrecordedLogLines};

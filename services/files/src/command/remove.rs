@@ -1,6 +1,5 @@
 //! `flotilla file delete`.
 
-use super::blocking::run_blocking;
 use super::context::CommandContext;
 use super::error::{Error, not_found};
 use super::remote_path::RemotePath;
@@ -9,10 +8,8 @@ use client::files::ListDepth;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use reqwest::StatusCode;
 use serde_json::json;
-use service_cli::escape::escape_line;
-use service_cli::{Failure, terminal};
+use service_cli::{Failure, confirm_loss};
 use service_objects::VersionId;
-use std::io::{self, IsTerminal};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct RemoveArgs {
@@ -35,7 +32,8 @@ pub(super) struct RemoveArgs {
 
 pub(super) async fn remove(context: &CommandContext, args: RemoveArgs) -> Result<(), Failure> {
     if args.recursive && !args.yes {
-        confirm(&args.paths).await?;
+        let names = Vec::from_iter(args.paths.iter().map(RemotePath::to_string)).join(", ");
+        confirm_loss(&format!("this deletes everything in {names}"), "").await?;
     }
     for path in &args.paths {
         if let Some(id) = args.version_id {
@@ -96,20 +94,4 @@ async fn remove_bucket(context: &CommandContext, path: &RemotePath) -> Result<()
 
 fn print_deleted(context: &CommandContext, path: &str) -> Result<(), Failure> {
     context.report.result(&format!("deleted {path}"), &json!({ "status": "deleted", "path": path }))
-}
-
-async fn confirm(paths: &[RemotePath]) -> Result<(), Failure> {
-    let names = escape_line(Vec::from_iter(paths.iter().map(RemotePath::to_string)).join(", "));
-    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-        return Err(Failure::Usage(format!(
-            "this deletes everything in {names}: say --yes, since there is no terminal to ask on"
-        )));
-    }
-    terminal::print_stderr(&format!("Delete everything in {names}? [y/N] "));
-    let answer = run_blocking(|| io::stdin().lines().next().transpose()).await;
-    let answer = answer.map_err(|error| Failure::Failed(format!("cannot ask: {error}")))?;
-    match answer.unwrap_or_default().trim().to_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Failure::Failed("nothing was deleted".to_owned())),
-    }
 }
