@@ -261,7 +261,7 @@ def main() -> int:
     with harness.Cluster(options.binary, ports) as cluster, ThreadPoolExecutor(len(CLIENTS)) as pool:
         cluster.start_nodes([f"memory_bytes_max={options.limit_mib * MIB}", *SETTINGS])
         cluster.command("topic", "create", "churn", "retention.ms=60000")
-        cluster.command("tree", "set", "etcd", "--retention", "1m")
+        cluster.command("tree", "set", "etcd", "--retention", "1m", "--yes")
         began, seconds = time.monotonic(), options.minutes * 60
         clients = [pool.submit(run_client, client, cluster, options.rate, began + seconds) for client in CLIENTS]
         periods = [measure_period(cluster, began + seconds * (index + 1) / PERIODS) for index in range(PERIODS)]

@@ -32,6 +32,17 @@ struct RetentionTier {
 }
 
 impl PointRetention {
+    /// Whether this rule keeps every point that `other` keeps.
+    pub fn keeps_all_of(&self, other: &Self) -> bool {
+        // A tier keeps the first point of each period, so it serves a coarser tier only if their periods begin together.
+        let covers = |own: &RetentionTier, tier: &RetentionTier| {
+            let is_as_fine =
+                own.period_ms == 0 || (tier.period_ms > 0 && tier.period_ms.is_multiple_of(own.period_ms));
+            is_as_fine && own.duration_ms >= tier.duration_ms
+        };
+        other.tiers.iter().all(|tier| self.tiers.iter().any(|own| covers(own, tier)))
+    }
+
     /// The recording time between points that were taken at these times by a recorder with this `interval`.
     #[doc(hidden)]
     pub fn counted_gap_ms(&self, previous_ms: u64, taken_ms: u64, interval: Duration) -> u64 {
@@ -142,6 +153,19 @@ mod tests {
         for rule in ["", "7", "all:7", "all:0s", "2d:1h", "1h:2d,all:3d", "all:2d,1h:1d", "all:1h,", "all:1w"]
         {
             assert!(rule.parse::<PointRetention>().is_err(), "{rule}");
+        }
+    }
+
+    /// A rule keeps less if any tier is shorter, coarser or missing, however long its last tier is.
+    #[test]
+    fn rules_are_compared_tier_by_tier() {
+        let keeps_all =
+            |rule: &str| rule.parse::<PointRetention>().unwrap().keeps_all_of(&PointRetention::default());
+        for rule in ["all:2h,1h:2d,1d:14d", "all:14d", "all:3h,30m:20d"] {
+            assert!(keeps_all(rule), "{rule}");
+        }
+        for rule in ["all:1h,1h:2d,1d:99d", "all:2h,1d:99d", "1h:99d", "all:2h,1h:2d", "all:2h,7m:99d"] {
+            assert!(!keeps_all(rule), "{rule}");
         }
     }
 

@@ -117,7 +117,11 @@ impl RestorePointSchedule {
     /// From a second to a day.
     pub const INTERVAL_MS: RangeInclusive<u64> = 1_000..=86_400_000;
 
-    fn validate(&self) -> Result<(), &'static str> {
+    /// Checks the fields' ranges.
+    ///
+    /// # Errors
+    /// A sentence for the operator.
+    pub fn validate(&self) -> Result<(), &'static str> {
         validate_destination(&self.destination)?;
         if !Self::INTERVAL_MS.contains(&self.interval_ms) {
             Err("the interval must be between a second and a day")

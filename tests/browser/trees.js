@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import { connect } from "node:net";
 import { test } from "node:test";
 import { dev } from "./cluster.js";
-import { BOUNDED, act, audit, eventually, open } from "./page.js";
+import { BOUNDED, act, audit, eventually, open, openAction } from "./page.js";
 
 const MARKUP = "<img src=x onerror=alert(1)>";
 
@@ -183,6 +183,15 @@ test("trees", BOUNDED, async (t) => {
     const { command } = await act(row, "Set retention", { "Keep history for": "0" });
     await row.getByText("forever", { exact: true }).waitFor();
     assert.match(await sh(command), /forever/);
+
+    const dialog = await openAction(row, "Set retention");
+    await dialog.getByLabel("Keep history for").fill("2h");
+    await dialog.getByRole("button", { name: "Set retention" }).click();
+    await dialog.getByText("discards the history of the tree spare").waitFor();
+    assert.equal((await api("GET", "/v1/trees/spare")).retention_ms, 0);
+    await dialog.getByRole("button", { name: "Accept the loss" }).click();
+    await dialog.waitFor({ state: "hidden" });
+    assert.equal((await api("GET", "/v1/trees/spare")).retention_ms, 7_200_000);
     await audit(page, "trees");
     await act(row, "Delete");
     await row.waitFor({ state: "detached" });

@@ -96,5 +96,5 @@ backup:
 restorePoints:
   enabled: false
   every: 1m
-  # A retention rule, as for `flotilla restore-point record --keep`; empty for the folder's last rule.
+  # A retention rule, as for `flotilla restore-point record --keep --yes`; empty for the folder's last rule.
   keep: ""

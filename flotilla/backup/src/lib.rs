@@ -58,6 +58,7 @@ pub use kinds::find_space_id;
 pub use listing::{ListedBackup, describe_backup, list_backups};
 pub use observer::{Observer, Progress, Question, Stage};
 pub use offline::{OfflineOptions, open_stopped_cluster};
+pub use points::folder::read_folder_retention;
 pub use points::lookup::{FoundBackup, ListedPoint, find_backup_at, find_backup_by_id, list_points};
 pub use points::recorder::options::{RecordedPoint, RecorderEvent, RecorderOptions};
 pub use points::recorder::record_points;

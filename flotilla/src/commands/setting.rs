@@ -21,7 +21,7 @@ pub(crate) enum SettingCommand {
         /// The setting, as services.logs.retention_days
         name: String,
     },
-    /// Set a value for the whole cluster; a lower one deletes data within seconds
+    /// Set a value for the whole cluster; asks before a lower one deletes data
     #[command(after_long_help = "Example:\n  flotilla setting set services.logs.retention_days 30")]
     Set {
         /// The setting, as services.logs.retention_days
@@ -29,13 +29,19 @@ pub(crate) enum SettingCommand {
         name: String,
         /// The value, in the unit that the name ends with
         value: u64,
+        /// Do not ask before a lower value deletes data
+        #[arg(long)]
+        yes: bool,
     },
-    /// Return to the longest value that a node has; a lower one deletes data within seconds
+    /// Return to the longest value that a node has; asks before a lower one deletes data
     #[command(after_long_help = "Example:\n  flotilla setting unset services.logs.retention_days")]
     Unset {
         /// The settings
         #[arg(required = true, value_name = "NAME", value_parser = parse_name)]
         names: Vec<String>,
+        /// Do not ask before a lower value deletes data
+        #[arg(long)]
+        yes: bool,
     },
 }
 
@@ -51,13 +57,13 @@ pub(crate) async fn run(args: AdminCommandArgs<SettingCommand>) -> Result<(), Fa
             let setting = list.settings.first().ok_or_else(missing)?;
             admin::print_response(&admin, &json!(setting).to_string(), || Ok(format_list(&list)))
         }
-        SettingCommand::Set { name, value } => {
-            let request = RouteCall::put(format!("{PATH}/{name}"), json!({"value": value}));
+        SettingCommand::Set { name, value, yes } => {
+            let request = RouteCall::put(format!("{PATH}/{name}"), json!({"value": value})).confirmed(yes);
             admin::request_and_confirm(&admin, request, &format!("{name} is {value} on all nodes")).await
         }
-        SettingCommand::Unset { names } => {
+        SettingCommand::Unset { names, yes } => {
             for name in names {
-                let request = RouteCall::delete(format!("{PATH}/{name}"));
+                let request = RouteCall::delete(format!("{PATH}/{name}")).confirmed(yes);
                 admin::request_and_confirm(&admin, request, &format!("{name} follows the nodes")).await?;
             }
             Ok(())

@@ -13,7 +13,7 @@ use kvserver::service::{
     TokenListJson, TokenReachJson,
 };
 use kvserver::{RecoveryKey, fresh_token};
-use logins::ChosenLoginArgs;
+use logins::{ChosenLoginArgs, DroppedLoginArgs};
 use rights::{EditTokenArgs, TokenRightsArgs};
 use serde_json::json;
 use service_cli::arguments::{parse_duration, to_millis};
@@ -89,21 +89,26 @@ pub(crate) enum TokenCommand {
     #[command(after_long_help = "Example:\n  flotilla token revoke ci")]
     Revoke(DeleteTokenArgs),
     /// Give a token a new secret and print it; it is shown only once
+    ///
+    /// The token keeps its rights and its chosen logins. If it is this command's own token, the old secret ends only after the new
+    /// one is printed or stored.
     #[command(after_long_help = "Example:\n  flotilla token rotate ci --keep 1h --to ci-token")]
     Rotate {
         /// The token's name
         #[arg(value_parser = parse_token_name)]
         name: String,
-        /// How long the old secret and its chosen logins stay valid: 10m, 1h
+        /// How long the old secret stays valid: 10m, 1h
         #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "0")]
         keep: Duration,
         /// Issue no secret, and end the old ones that --keep has kept
         #[arg(long, conflicts_with_all = ["keep", "lasts", "s3", "s3_key_from", "kafka_login_from", "to"])]
         #[arg(conflicts_with_all = ["zookeeper_login_from", "zookeeper_subject", "zookeeper_network"])]
         finish: bool,
-        /// End the ZooKeeper logins with the old secret; otherwise the new one inherits them
-        #[arg(long, conflicts_with = "finish")]
-        drop_zookeeper_logins: bool,
+        #[command(flatten)]
+        dropped: DroppedLoginArgs,
+        /// Do not ask before a login with another id replaces an earlier one
+        #[arg(long)]
+        yes: bool,
         /// How long the new secret is valid, 0 for ever; by default the old one's lifetime, counted from now
         #[arg(long, value_name = "TIME", value_parser = parse_duration)]
         lasts: Option<Duration>,
@@ -192,7 +197,7 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
             if let Some(logins) = logins.read(&admin).await? {
                 new["logins"] = logins;
             }
-            issue_token(&admin, RouteCall::post("/v1/tokens", new), &logins, s3, goal).await
+            issue_token(&admin, RouteCall::post("/v1/tokens", new), &logins, s3, goal).await.map(drop)
         }
         TokenCommand::Edit { name, edit } => {
             let call = RouteCall::post(format!("/v1/tokens/{name}/edit"), edit.to_json()).reporting_missing();
@@ -214,28 +219,29 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
             admin::send_validated_request(&admin, &call).await?;
             admin::print_response(&admin, "{}", || Ok(format!("the old secrets of {name} have ended\n")))
         }
-        TokenCommand::Rotate {
-            name,
-            keep,
-            finish: false,
-            drop_zookeeper_logins,
-            lasts,
-            s3,
-            logins,
-            goal,
-        } => {
+        TokenCommand::Rotate { name, keep, finish: false, dropped, yes, lasts, s3, logins, goal } => {
             let mut body = logins.read(&admin).await?;
-            if drop_zookeeper_logins {
-                body.get_or_insert_default()["drop_zookeeper"] = json!(true);
+            for field in dropped.fields() {
+                body.get_or_insert_default()[field] = json!(true);
             }
             let body = body.as_ref().map(ToString::to_string).unwrap_or_default();
+            // Until this command has its own token's new secret, the old one may be the only way into the cluster.
+            let held = process_token().and_then(|held| held.parse::<Token>().ok());
+            let ends_own_secret = keep.is_zero() && held.is_some_and(|held| held.name() == name);
             let asking = RouteCall::post(format!("/v1/tokens/{name}/rotate"), body)
-                .with_param("keep", to_millis(keep));
+                .with_param("keep", if ends_own_secret { u64::MAX } else { to_millis(keep) })
+                .confirmed(yes);
             let asking = match lasts {
                 Some(lasts) => asking.with_param("lasts", to_millis(lasts)),
                 None => asking,
             };
-            issue_token(&admin, asking, &logins, s3, goal).await
+            match issue_token(&admin, asking, &logins, s3, goal).await {
+                Ok(token) if ends_own_secret => end_old_secrets(&admin, &name, &token).await,
+                Err(Failure::Unknown(why)) if ends_own_secret => Err(Failure::Unknown(format!(
+                    "{why}; the old secret is still valid, so run the command again"
+                ))),
+                issued => issued.map(drop),
+            }
         }
         TokenCommand::RecoveryKey { to } => seal_signing_key(&admin, &to).await,
         TokenCommand::First { name, goal } => {
@@ -261,6 +267,16 @@ pub(crate) fn finish_rotation_call(name: &str, held: Option<&str>) -> RouteCall 
         Some(held) => call.with_param("latest", json!(held.digest()).as_str().expect("a digest is text")),
         None => call,
     }
+}
+
+/// Completes a rotation whose new secret `token` is printed or stored.
+async fn end_old_secrets(admin: &AdminConnectionArgs, name: &str, token: &str) -> Result<(), Failure> {
+    finish_rotation_call(name, Some(token)).send(admin).await.map(drop).map_err(|failure| {
+        Failure::Unknown(format!(
+            "the new secret is issued, but the old one may still be valid ({failure}): run `flotilla token rotate {name} --finish` \
+             with the new one"
+        ))
+    })
 }
 
 async fn show_token(admin: &AdminConnectionArgs, name: &str) -> Result<(), Failure> {
@@ -311,7 +327,7 @@ pub(crate) fn read_recovery_key(file: &Path) -> Result<RecoveryKey, Failure> {
     text.trim().parse().map_err(|why: &str| Failure::on_path("use", file, why))
 }
 
-/// Requests a new secret and prints or stores it. The file is opened first, so that no secret is created that cannot be
+/// Requests a new secret, prints or stores it, and returns it. The file is opened first, so that no secret is created that cannot be
 /// stored.
 async fn issue_token(
     admin: &AdminConnectionArgs,
@@ -319,14 +335,15 @@ async fn issue_token(
     logins: &ChosenLoginArgs,
     wants_s3_key: bool,
     goal: TokenOutputArgs,
-) -> Result<(), Failure> {
+) -> Result<String, Failure> {
     // Earlier builds do not know this parameter.
     let asking = if wants_s3_key { asking.with_param("s3", true) } else { asking };
     let Some(file) = goal.to else {
         let credentials = request_credentials(admin, asking, logins).await?;
-        return admin::print_response(admin, &json!(credentials).to_string(), || {
+        admin::print_response(admin, &json!(credentials).to_string(), || {
             Ok(format_credentials(&credentials))
-        });
+        })?;
+        return Ok(credentials.issued.token);
     };
     let place =
         AtomicFile::create_replacement(&file, SECRET).map_err(|error| token_write_failure(&file, &error))?;
@@ -342,7 +359,8 @@ async fn issue_token(
         Some(key) => (json!({"about": about, "s3": key}), format_s3_key(key)),
         None => (json!(about), format!("{} is in {}\n", about.name, file.display())),
     };
-    admin::print_response(admin, &json.to_string(), || Ok(text))
+    admin::print_response(admin, &json.to_string(), || Ok(text))?;
+    Ok(credentials.issued.token)
 }
 
 /// Sends the request for a secret, updates the profiles that need it, and prints the warnings about its token.

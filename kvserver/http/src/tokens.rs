@@ -5,14 +5,16 @@
 mod leases;
 mod logins;
 mod recovery_key;
+mod rotation;
 mod signing;
 mod store;
 
 pub(crate) use leases::LeaseOwnerKeyBuilder;
 pub use recovery_key::RecoveryKey;
+pub(crate) use rotation::{Rotation, login_labels};
 pub use signing::{RECOVERY_PUBLIC_KEY, SEALED_SIGNING_KEY};
 pub use store::{
     IMPORTED_PREFIX as IMPORTED_SECRET_PREFIX, INACTIVE_TOKEN_PREFIX, TOKENS as TOKEN_KEY_PREFIX, TokenStore,
     fresh_token, imported_marker_key, is_node_token,
 };
-pub(crate) use store::{IssuedToken, NAME_USED, NO_SUCH_TOKEN, StoredAuditEntry};
+pub(crate) use store::{IssuedToken, NAME_USED, StoredAuditEntry, map_token_not_found};

@@ -19,6 +19,7 @@ document.addEventListener("click", ({ target }) => {
   const request = JSON.parse(form.dataset.request);
   let preview;
   const update = () => {
+    offerConfirmation(form, undefined);
     toggleConditionalFields(form);
     showCommand(form, buildCommand(request, readFields(form)));
     for (const box of form.querySelectorAll("textarea + .diff")) {
@@ -47,16 +48,23 @@ async function showPreview(form, url, signal) {
 async function send(form) {
   const [request, fields] = [JSON.parse(form.dataset.request), readFields(form)];
   const { path, options } = buildRequest(request, fields);
+  const { confirmation } = form.dataset;
+  const target = confirmation ? `${path}${path.includes("?") ? "&" : "?"}confirm=${encodeURIComponent(confirmation)}` : path;
   const lost = () => {
     throw new Error("The node did not respond. The action may have taken effect: check before you repeat it.");
   };
   // Closing the dialog does not cancel a request that is in flight.
   const close = form.querySelector("[data-close]");
   close.textContent = "Close";
-  const response = await fetch(nodeUrl(path), { ...options, signal: AbortSignal.timeout(TIMEOUT_MS) }).catch(lost);
+  const response = await fetch(nodeUrl(target), { ...options, signal: AbortSignal.timeout(TIMEOUT_MS) }).catch(lost);
   if (isProxyFailure(response)) lost();
   if (!response.ok) {
     close.textContent = "Cancel";
+    const problem = parseBody(await response.clone().text().catch(lost));
+    if (problem?.code === "confirmation_required") {
+      offerConfirmation(form, problem.confirmation);
+      throw new Error(`Nothing has changed yet, because ${problem.loss}.`);
+    }
     throw new Error(await describeFailure(response).catch(lost));
   }
   const body = parseBody(await response.text().catch(lost));
@@ -70,6 +78,18 @@ async function send(form) {
   else location.assign(nodeUrl(fillUrl(request.next, fields, body)));
   // The dialog stays busy until the next page replaces this one, so that the action cannot be sent twice.
   await new Promise((resolve) => addEventListener("pageshow", resolve, { once: true }));
+}
+
+// Makes the form's button confirm the loss with this id; without an id, gives it back its own label.
+function offerConfirmation(form, id) {
+  const button = form.querySelector("[type=submit]");
+  button.dataset.label ??= button.textContent;
+  button.dataset.style ??= button.className;
+  button.textContent = id ? "Accept the loss" : button.dataset.label;
+  button.className = id ? "danger" : button.dataset.style;
+  form.dataset.confirmation = id ?? "";
+  // A second Enter must not accept what the user has not read.
+  if (id) form.querySelector("[data-close]").focus();
 }
 
 // The node's own failures are JSON, and say whether they may have taken effect.

@@ -77,11 +77,14 @@ enum PubSubCommand {
     /// As create, but exits with 1 after any failure
     #[command(hide = true)]
     Keep(CreateArgs),
-    /// Delete the setting of a topic or pattern; stored messages stay
+    /// Delete the setting of a topic or pattern; stored messages stay, unless another setting then limits them
     #[command(after_long_help = "Example:\n  flotilla pubsub delete 'orders.*'")]
     Delete {
         /// The topic or pattern
         topic: String,
+        /// Do not ask if a pattern's lower limits then delete messages
+        #[arg(long)]
+        yes: bool,
     },
 }
 
@@ -104,6 +107,9 @@ struct CreateArgs {
     /// Drop the fields that this command does not name
     #[arg(long)]
     replace: bool,
+    /// Do not ask before a lower limit deletes messages
+    #[arg(long)]
+    yes: bool,
 }
 
 async fn run(PubSubArgs { flags, ack_timeout, words, command }: PubSubArgs) -> Result<(), Failure> {
@@ -163,10 +169,10 @@ async fn execute(client: &Client, command: PubSubCommand, output: OutputFormat) 
         PubSubCommand::Keep(args) => {
             create(client, overview, args, output).await.map_err(|failure| failure.or_exit_code(1))
         }
-        PubSubCommand::Delete { topic } if overview.settings.contains_key(&topic) => {
-            change_setting(client, Method::DELETE, &topic, String::new()).await.map(|()| String::new())
+        PubSubCommand::Delete { topic, yes } if overview.settings.contains_key(&topic) => {
+            change_call(Method::DELETE, &topic).confirmed(yes).send(client).await.map(|_| String::new())
         }
-        PubSubCommand::Delete { topic } => {
+        PubSubCommand::Delete { topic, .. } => {
             Err(Failure::Missing(format!("{} has no setting of its own", escape_line(topic))))
         }
     }
@@ -255,16 +261,16 @@ async fn create(
         age_ms_max: args.max_age.map(to_millis).or(earlier.age_ms_max),
         ack_timeout_ms: ack_timeout_ms.or(earlier.ack_timeout_ms),
     };
-    change_setting(client, Method::PUT, topic, to_json(&setting)).await?;
+    change_call(Method::PUT, topic).with_body(to_json(&setting)).confirmed(args.yes).send(client).await?;
     match output {
         OutputFormat::Text => Ok(format_setting(topic, &setting)),
         OutputFormat::Json => Ok(format_json(topic, None, Some((topic, &setting)))),
     }
 }
 
-async fn change_setting(client: &Client, method: Method, topic: &str, body: String) -> Result<(), Failure> {
-    let call = RouteCall::new(method, format!("/v1/pubsub/settings/{}", url_encode(topic))).with_body(body);
-    call.if_unknown("run the command again").send(client).await.map(drop)
+fn change_call(method: Method, topic: &str) -> RouteCall {
+    RouteCall::new(method, format!("/v1/pubsub/settings/{}", url_encode(topic)))
+        .if_unknown("run the command again")
 }
 
 /// `setting_of` names the topic or pattern whose setting applies.

@@ -33,6 +33,7 @@ mod routes;
 mod session;
 mod setting;
 mod setting_cache;
+mod setting_change;
 mod socket;
 mod store;
 mod subscription;

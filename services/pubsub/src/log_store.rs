@@ -26,7 +26,7 @@ use crate::setting::TopicRetentionSetting;
 use crate::setting_cache::TopicSettingCache;
 use bytes::Bytes;
 use client::{Client, Value};
-use service_host::{Caller, Host, MemoryAccount, Problem, Right};
+use service_host::{Caller, Host, MemoryAccount, Problem};
 use service_partitions::{
     AppendWatch, Error, Log, Partition, PartitionBounds, Record, RecordBatch, Topic, TopicConfig,
 };
@@ -368,10 +368,13 @@ impl LogStore {
         }
     }
 
-    /// The topics that the caller may read, apart from own ones that have never had a message.
-    pub(crate) async fn summaries(&self, caller: &Caller) -> Result<Vec<TopicSummary>, Problem> {
+    /// The `wanted` topics, apart from own ones that have never had a message.
+    pub(crate) async fn summaries(
+        &self,
+        wanted: &(dyn Fn(&str) -> bool + Sync),
+    ) -> Result<Vec<TopicSummary>, Problem> {
         let mut topics = self.log.list_topics().await.map_err(log_problem)?;
-        topics.retain(|topic| caller.may_access_topic(Right::Read, &topic.name).is_ok());
+        topics.retain(|topic| wanted(&topic.name));
         let partitions: Vec<_> = topics.iter().flat_map(Topic::all_partitions).collect();
         let mut bounds = self.log.bounds_of(&partitions).await.into_iter();
         let mut all = Vec::new();

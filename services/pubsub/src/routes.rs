@@ -23,7 +23,10 @@ use futures_util::{StreamExt, stream};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use service_host::Right::{Read, Write};
-use service_host::{BodyContentDoc, BodyFormats, BudgetHolder, Caller, Host, LongPoll, Problem, Routes};
+use service_host::{
+    BodyContentDoc, BodyFormats, BudgetHolder, CONFIRMATION_REQUIRED, Caller, ConfirmQuery, Host, LongPoll,
+    Problem, Routes,
+};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -92,8 +95,10 @@ pub(crate) fn routes(topics: &Arc<TopicBroker>) -> Routes {
             "Read a topic's retained message",
         )
         .route("PUT /settings/{topic}", Write, put_setting, "putSetting", "Set how a topic keeps messages")
+        .extend_route_doc(|doc| doc.with_responses(&[CONFIRMATION_REQUIRED]))
         .route("GET /settings/{topic}", Read, get_setting, "getSetting", "Show a topic's own setting")
         .route("DELETE /settings/{topic}", Write, delete_setting, "deleteSetting", "Remove a topic's setting")
+        .extend_route_doc(|doc| doc.with_responses(&[CONFIRMATION_REQUIRED]))
         .route("GET /events", Read, subscribe, "subscribe", "Receive messages as server-sent events")
         .with_response_doc(BodyContentDoc::text(EVENT_STREAM))
         .route("POST /acks", Write, ack, "acknowledge", "Acknowledge a message")
@@ -110,7 +115,8 @@ pub(crate) fn routes(topics: &Arc<TopicBroker>) -> Routes {
 
 async fn get_overview(topics: SharedTopics, caller: RequestCaller) -> Result<Json<TopicsOverview>, Problem> {
     let settings = topics.settings.all_settings().await?;
-    Ok(Json(TopicsOverview { kept: topics.store.summaries(&caller).await?, settings }.visible_to(&caller)))
+    let kept = topics.store.summaries(&|topic| caller.may_access_topic(Read, topic).is_ok()).await?;
+    Ok(Json(TopicsOverview { kept, settings }.visible_to(&caller)))
 }
 
 async fn get_retained_message(
@@ -129,9 +135,10 @@ async fn put_setting(
     topics: SharedTopics,
     caller: RequestCaller,
     Path(topic): Path<String>,
+    Query(ConfirmQuery { confirm }): Query<ConfirmQuery>,
     Json(setting): Json<TopicRetentionSetting>,
 ) -> Result<NoContent, Problem> {
-    topics.update_setting(&caller, &topic, Some(&setting)).await.map(|()| NoContent)
+    topics.update_setting(&caller, &topic, Some(&setting), &confirm).await.map(|()| NoContent)
 }
 
 async fn get_setting(
@@ -152,8 +159,9 @@ async fn delete_setting(
     topics: SharedTopics,
     caller: RequestCaller,
     Path(topic): Path<String>,
+    Query(ConfirmQuery { confirm }): Query<ConfirmQuery>,
 ) -> Result<NoContent, Problem> {
-    topics.update_setting(&caller, &topic, None).await.map(|()| NoContent)
+    topics.update_setting(&caller, &topic, None, &confirm).await.map(|()| NoContent)
 }
 
 async fn ack(

@@ -107,26 +107,43 @@ impl TopicSettingCache {
         Ok(best.map(|(_, setting)| setting))
     }
 
+    /// Reads all topics' and patterns' limits from the cluster. They hold for as long as the returned condition on [`EPOCH_KEY`] does.
+    pub(crate) async fn read_all_limits(
+        &self,
+    ) -> Result<(BTreeMap<String, TopicRetentionSetting>, WritePrecondition), Error> {
+        let epoch = self.client.get(EPOCH_KEY).await?;
+        let records = self.client.scan(Range::prefix(SETTINGS)).collect(usize::MAX).await?;
+        let limits = records.iter().filter_map(|record| {
+            let name = str::from_utf8(&record.key[SETTINGS.len()..])
+                .ok()
+                .filter(|name| !name.ends_with(ACK_SUFFIX))?;
+            Some((name.to_owned(), serde_json::from_slice(&record.value).ok()?))
+        });
+        Ok((limits.collect_map(), Value::unchanged(epoch.as_ref())))
+    }
+
     /// Reads the id that the topic had in the log when its setting was stored.
     pub(crate) async fn read_topic_id(&self, topic: &str) -> Result<Option<u64>, Error> {
         Ok(self.client.get(topic_id_key(topic)).await?.and_then(|id| parse_integer(&id.bytes)))
     }
 
     /// Stores the setting of a topic or pattern; `None` removes it. `topic_id` is that of the topic in the log, if it is there.
+    /// Returns whether the condition `unchanged` on [`EPOCH_KEY`] held.
     pub(crate) async fn store_setting(
         &self,
         name: &str,
         setting: Option<&TopicRetentionSetting>,
         topic_id: Option<u64>,
-    ) -> Result<(), Error> {
-        let mut transaction = self.client.transaction();
+        unchanged: WritePrecondition,
+    ) -> Result<bool, Error> {
+        let mut transaction = self.client.transaction().when(EPOCH_KEY, unchanged);
         for (key, value) in setting_writes(name, setting, topic_id) {
             transaction = match value {
                 Some(value) => transaction.put(key, value),
                 None => transaction.delete(key),
             };
         }
-        transaction.commit().await.map(drop)
+        Ok(transaction.commit().await?.held)
     }
 }
 

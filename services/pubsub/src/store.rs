@@ -12,7 +12,7 @@ use crate::setting::{TopicRetentionSetting, is_pattern};
 use crate::setting_cache::TopicSettingCache;
 use common::btree::CollectBTree;
 use futures_util::future::OptionFuture;
-use service_host::{Caller, Failure, Host, MemoryAccount, Problem, Right};
+use service_host::{Caller, Failure, Host, MemoryAccount, Problem};
 use service_keyspace::{InProcessRedisClient, KeyWatcher};
 use service_partitions::AppendWatch;
 use service_wakeups::Subscription;
@@ -278,12 +278,15 @@ impl TopicStore {
         self.logs.acknowledge_in_group(address, group, number).await
     }
 
-    /// The topics that hold or have held messages, by name.
-    pub(crate) async fn summaries(&self, caller: &Caller) -> Result<Vec<TopicSummary>, Problem> {
+    /// The `wanted` topics that hold or have held messages, by name.
+    pub(crate) async fn summaries(
+        &self,
+        wanted: &(dyn Fn(&str) -> bool + Sync),
+    ) -> Result<Vec<TopicSummary>, Problem> {
         // In this order, a topic that moves meanwhile is not missed.
         let mut streams = self.streams.summaries().await?;
-        streams.retain(|summary| caller.may_access_topic(Right::Read, &summary.topic).is_ok());
-        let all = self.logs.summaries(caller).await?.into_iter().chain(streams);
+        streams.retain(|summary| wanted(&summary.topic));
+        let all = self.logs.summaries(wanted).await?.into_iter().chain(streams);
         Ok(all.map(|summary| (summary.topic.clone(), summary)).collect_map().into_values().collect())
     }
 }

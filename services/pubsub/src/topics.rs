@@ -5,15 +5,17 @@ use crate::message::{MessageStamp, TopicLogEntry};
 use crate::permission::{TopicAction, new_request_inbox, service_right};
 use crate::setting::{TopicRetentionSetting, is_pattern, validate_topic_name};
 use crate::setting_cache::TopicSettingCache;
+use crate::setting_change::SettingChange;
 use crate::store::TopicStore;
 use bytes::Bytes;
+use client::WritePrecondition;
 use futures_util::future::join_all;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use proto::FailureOutcome;
 use schemars::JsonSchema;
 use serde::Serialize;
 use service_bus_engine::{Bus, Message, OutgoingPayload, QueueLimits, TopicFilter};
-use service_host::{Caller, Host, MemoryAccount, MemoryClass, Problem};
+use service_host::{Caller, Confirmation, Host, MemoryAccount, MemoryClass, Problem};
 use service_keyspace::{InProcessRedisClient, Reply, reply_to_problem};
 use std::sync::Arc;
 use std::time::Duration;
@@ -92,17 +94,25 @@ impl TopicBroker {
         caller: &Caller,
         name: &str,
         setting: Option<&TopicRetentionSetting>,
+        confirmation: &Confirmation,
     ) -> Result<(), Problem> {
         validate_topic_name(name, true)?;
         setting.map_or(Ok(()), TopicRetentionSetting::validate)?;
         let address = TopicAddress::parse(name, TopicAction::Configure, caller)?;
         self.store.catch_up(name).await?;
         self.store.describe(&address).await?;
+        let had_log = !is_pattern(name) && self.store.log_identity(name).await?.id.is_some();
         let topic_id = match setting.is_some() && !is_pattern(name) {
             true => self.store.create(&address).await?,
             false => None,
         };
-        self.settings.store_setting(name, setting, topic_id).await?;
+        let is_new_topic = topic_id.is_some() && !had_log;
+        if is_new_topic || setting.is_some_and(|setting| !setting.has_limits()) {
+            // Nothing can be lost, so the other settings and topics need not be read.
+            self.settings.store_setting(name, setting, topic_id, WritePrecondition::Any).await?;
+        } else {
+            self.store_confirmed_setting(name, setting, topic_id, confirmation).await?;
+        }
         // The next publisher may use any node, so wait until all reachable nodes have the setting.
         let nodes = self.host.nodes().await?;
         let path = format!("/v1/pubsub/settings/{}", utf8_percent_encode(name, NON_ALPHANUMERIC));
@@ -122,6 +132,28 @@ impl TopicBroker {
             tracing::warn!(topic = name, "a node has not yet seen this topic's new setting");
         }
         Ok(())
+    }
+
+    /// Stores a setting unless that deletes messages which `confirmation` does not cover. It starts over if any setting changes meanwhile.
+    async fn store_confirmed_setting(
+        &self,
+        name: &str,
+        setting: Option<&TopicRetentionSetting>,
+        topic_id: Option<u64>,
+        confirmation: &Confirmation,
+    ) -> Result<(), Problem> {
+        let client = self.host.space();
+        let mut retries = client.conflict_retries("store a topic's setting");
+        loop {
+            retries.begin_attempt().await?;
+            let (limits, unchanged) = self.settings.read_all_limits().await?;
+            let change = SettingChange::new(limits, name, setting);
+            let topics = self.store.summaries(&|topic| change.may_lower(topic)).await?;
+            confirmation.check(change.describe_loss(&topics))?;
+            if self.settings.store_setting(name, setting, topic_id, unchanged).await? {
+                return Ok(());
+            }
+        }
     }
 
     /// Publishes a message. On a persistent topic, it is on a quorum's disks when this returns.

@@ -12,7 +12,9 @@ use axum::{Extension, Json};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::{Read, Write};
-use service_host::{Caller, Host, JsonBody, Problem, ResponseDoc, Routes};
+use service_host::{
+    CONFIRMATION_REQUIRED, Caller, Confirmation, Host, JsonBody, Problem, ResponseDoc, Routes,
+};
 use service_mapreduce_engine::MapReduceClient;
 use service_work_engine::{LogLine, OutputStream};
 use service_work_ui::output_response;
@@ -44,6 +46,9 @@ struct PutQuery {
     /// Refuses to replace a different schedule of that name.
     #[serde(default)]
     if_absent: bool,
+    /// Accepts a lower `keep`, which deletes runs: the `confirmation` of an earlier refusal, or `true`.
+    #[serde(default)]
+    confirm: Confirmation,
 }
 
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -72,6 +77,7 @@ pub(crate) fn routes() -> Routes {
         .route(&format!("GET {}", clock::PATH), Read, get_time, "getTime", "Read the agreed wall time, in ms")
         .route("GET /{name}", Read, get_schedule, "get", "Show a schedule and its active runs")
         .route("PUT /{name}", Write, put_schedule, "put", "Create or replace a schedule")
+        .extend_route_doc(|doc| doc.with_responses(&[CONFIRMATION_REQUIRED]))
         .body_bytes_max(BODY_BYTES_MAX)
         .route("DELETE /{name}", Write, remove_schedule, "delete", "Remove a schedule and its history")
         .route("GET /{name}/next", Read, preview_schedule, "preview", "List the next due times")
@@ -134,14 +140,18 @@ async fn put_schedule(
     State(host): State<Host>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
-    Query(PutQuery { if_absent }): Query<PutQuery>,
+    Query(PutQuery { if_absent, confirm }): Query<PutQuery>,
     JsonBody(schedule): JsonBody<Schedule>,
 ) -> Result<NoContent, Problem> {
     // A worker submits each run with its own token.
     if let RunTarget::MapReduce(job) = &schedule.target {
         MapReduceClient::new(host.client()).on_behalf_of(caller).check_file_access(job).await?;
     }
-    scheduler_client(&host).store_schedule(&name, &schedule, if_absent).await?;
+    let schedules = scheduler_client(&host);
+    if !if_absent && let Some(old) = schedules.get(&name).await? {
+        confirm.check(old.schedule.describe_history_loss(&name, schedule.keep))?;
+    }
+    schedules.store_schedule(&name, &schedule, if_absent).await?;
     Ok(NoContent)
 }
 

@@ -257,6 +257,13 @@ fn check_topic(topic: &str) -> Result<(), String> {
 }
 
 impl Schedule {
+    /// The history that the schedule `name` loses if it keeps only `keep` runs from here on.
+    pub(crate) fn describe_history_loss(&self, name: &str, keep: u32) -> Option<String> {
+        (keep < self.keep).then(|| {
+            format!("this deletes all but the latest {keep} runs of {name} with their logs; the schedule keeps {}", self.keep)
+        })
+    }
+
     /// A schedule with default settings.
     pub fn new(when: ScheduleTrigger, target: RunTarget) -> Self {
         Self {

@@ -2,6 +2,7 @@
 
 use crate::groups::{GroupOffsets, list_groups};
 use crate::lookup::{open_topic, read_topic_bounds, to_problem};
+use crate::retention_change::describe_loss;
 use axum::extract::{Path, Query, State};
 use axum::response::NoContent;
 use axum::{Extension, Json};
@@ -11,11 +12,11 @@ use common::btree::CollectBTree;
 use proto::FailureOutcome;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_host::{Caller, Host, JsonBody, MemoryClass, Problem, Right};
+use service_host::{Caller, ConfirmQuery, Host, JsonBody, MemoryClass, Problem, Right};
 use service_partitions::{Error, Log, PARTITIONS_MAX, Topic, TopicConfig, check_topic_name};
 use service_recipes::missing_space_as_empty;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 const TOPICS_PER_PAGE: usize = 1_000;
 
@@ -212,6 +213,7 @@ pub(crate) async fn change_topic(
     State(host): State<Host>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
+    Query(ConfirmQuery { confirm }): Query<ConfirmQuery>,
     JsonBody(change): JsonBody<TopicChange>,
 ) -> Result<Json<TopicDescription>, Problem> {
     let log = Log::of(&host);
@@ -224,10 +226,17 @@ pub(crate) async fn change_topic(
         return Err(Problem::bad_request(why));
     }
     if !change.config.is_empty() {
-        topic = log
-            .update_config(&name, |config| change_config(config, &change.config))
-            .await
-            .map_err(to_problem)?;
+        // The loss is judged by the settings that the commit replaces. The log's errors cannot carry the refusal.
+        let refusal = OnceLock::new();
+        let update = |old: &TopicConfig| {
+            let new = change_config(old, &change.config)?;
+            match confirm.check(describe_loss(&name, old, &new)) {
+                Ok(()) => Ok(new),
+                Err(problem) => Err(Error::InvalidConfig(refusal.get_or_init(|| problem).detail.clone())),
+            }
+        };
+        let updated = log.update_config(&name, update).await;
+        topic = updated.map_err(|error| refusal.into_inner().unwrap_or_else(|| to_problem(error)))?;
     }
     if partitions > topic.partitions {
         topic = log.grow_topic(&name, partitions).await.map_err(to_problem).map_err(after_change)?;

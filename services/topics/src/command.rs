@@ -93,6 +93,9 @@ enum TopicCommand {
         /// Add partitions up to this number; keys then select other partitions than before
         #[arg(long, value_name = "N")]
         partitions: Option<u32>,
+        /// Do not ask before a change deletes records
+        #[arg(long)]
+        yes: bool,
     },
     /// Delete a topic and its records
     #[command(after_long_help = "Example:\n  flotilla topic delete orders --yes")]
@@ -137,7 +140,7 @@ async fn run(TopicArgs { nodes, timeout, output, command }: TopicArgs) -> Result
         TopicCommand::Describe { topic } => {
             show(client, &topic, output).await.map_err(Failure::missing_as_failed)
         }
-        TopicCommand::Config { topic, settings, reset, partitions } => {
+        TopicCommand::Config { topic, settings, reset, partitions, yes } => {
             if let Some((name, _)) = settings.iter().find(|(name, _)| reset.contains(name)) {
                 return Err(Failure::Usage(format!("a setting cannot be both changed and reset: {name}")));
             }
@@ -147,7 +150,7 @@ async fn run(TopicArgs { nodes, timeout, output, command }: TopicArgs) -> Result
                 return show_config(client, &topic, output).await;
             }
             let change = to_json(&TopicChange { partitions, config });
-            let call = topics_call(Method::PATCH, &topic_path(&topic)).with_body(change);
+            let call = topics_call(Method::PATCH, &topic_path(&topic)).with_body(change).confirmed(yes);
             call.send(client).await.map(drop).map_err(|failure| failure.or_exit_code(1))
         }
         TopicCommand::Delete(args) => delete(client, args).await,

@@ -31,6 +31,7 @@ mod produce;
 mod rate;
 mod record;
 mod reset;
+mod retention_change;
 mod routes;
 mod socket;
 

@@ -4,7 +4,7 @@ use crate::{admin, consume, groups, produce, reset, socket};
 use serde_json::json;
 use service_host::Right::{Read, Write};
 use service_host::html::url_encode;
-use service_host::{BodyContentDoc, BodyFormats, ParameterDoc, Routes};
+use service_host::{BodyContentDoc, BodyFormats, CONFIRMATION_REQUIRED, ParameterDoc, Routes};
 
 /// The body limit of a request that produces. It holds records of the default size limit several times, also in base64.
 const PRODUCE_BYTES_MAX: usize = 4 << 20;
@@ -42,6 +42,7 @@ pub(crate) fn routes() -> Routes {
             "changeTopic",
             "Change settings or add partitions",
         )
+        .extend_route_doc(|doc| doc.with_responses(&[CONFIRMATION_REQUIRED]))
         .route("DELETE /{topic}", Write, admin::delete_topic, "deleteTopic", "Delete a topic and its records")
         .route("POST /{topic}/records", Write, produce::produce_record, "produceRecord", "Append a record")
         .admit_add_only()

@@ -4,7 +4,7 @@ use crate::json::TreeSummary;
 use crate::rewind::{RewindArgs, rewind_tree};
 use axum::http::Method;
 use client::Client;
-use serde_json::{Value, json};
+use serde_json::json;
 use service_cli::arguments::{parse_duration, to_millis};
 use service_cli::terminal::format_table;
 use service_cli::{Failure, ResourceFlags, RouteCall, confirm_loss};
@@ -37,6 +37,9 @@ enum TreeAction {
         /// The age at which history is compacted, or `forever`
         #[arg(long, value_name = "TIME", value_parser = parse_retention_ms)]
         retention: u64,
+        /// Do not ask before a shorter retention discards history
+        #[arg(long)]
+        yes: bool,
     },
     /// Put a tree's keys back as they were at a revision of its history
     #[command(
@@ -62,10 +65,10 @@ pub(crate) async fn run(TreeArgs { action, flags }: TreeArgs) -> Result<(), Fail
             let found = fetch_trees(&client).await?.into_iter().find(|tree| tree.name == name);
             vec![found.ok_or_else(|| Failure::Missing(format!("tree {name} does not exist")))?]
         }
-        TreeAction::Set { name, retention } => {
-            let tree =
-                change_tree(&client, Method::PUT, &name, json!({"retention_ms": retention}).to_string())
-                    .await?;
+        TreeAction::Set { name, retention, yes } => {
+            let call = change_call(&client, Method::PUT, &name)?
+                .with_body(json!({"retention_ms": retention}).to_string());
+            let tree = call.confirmed(yes).send(&client).await?;
             vec![serde_json::from_value(tree).map_err(Failure::from_error)?]
         }
         TreeAction::Rewind(args) => return rewind_tree(&client, args, flags.output).await,
@@ -74,7 +77,7 @@ pub(crate) async fn run(TreeArgs { action, flags }: TreeArgs) -> Result<(), Fail
                 confirm_loss(&format!("this deletes the tree {name} with its keys, leases and history"), "")
                     .await?;
             }
-            change_tree(&client, Method::DELETE, &name, String::new()).await?;
+            change_call(&client, Method::DELETE, &name)?.send(&client).await?;
             return Ok(flags
                 .output
                 .write_text_or_json(format!("deleting the tree {name}"), json!({"name": name}))?);
@@ -90,9 +93,9 @@ async fn fetch_trees(client: &Client) -> Result<Vec<TreeSummary>, Failure> {
     RouteCall::get("/v1/trees").on_decode_error(Failure::from_error).fetch(client).await
 }
 
-async fn change_tree(client: &Client, method: Method, name: &str, body: String) -> Result<Value, Failure> {
+fn change_call(client: &Client, method: Method, name: &str) -> Result<RouteCall, Failure> {
     let path = format!("/v1/trees/{}", client.tree(name)?.name());
-    RouteCall::new(method, path).with_body(body).if_unknown("see `flotilla tree list`").send(client).await
+    Ok(RouteCall::new(method, path).if_unknown("see `flotilla tree list`"))
 }
 
 fn parse_retention_ms(text: &str) -> Result<u64, String> {

@@ -71,6 +71,19 @@ impl TreeSummary {
         if self.retention_ms == 0 { "forever".into() } else { format_duration_ms(self.retention_ms) }
     }
 
+    /// The history that goes if the retention becomes `retention_ms`.
+    pub(crate) fn describe_loss(&self, retention_ms: u64) -> Option<String> {
+        let is_shorter = retention_ms > 0 && (self.retention_ms == 0 || retention_ms < self.retention_ms);
+        is_shorter.then(|| {
+            format!(
+                "this discards the history of the tree {} that is older than {}; its retention is {}",
+                self.name,
+                format_duration_ms(retention_ms),
+                self.format_retention()
+            )
+        })
+    }
+
     pub(crate) fn to_row(&self) -> Vec<String> {
         let mut row = vec![self.name.clone(), self.phase.clone()];
         row.extend([self.revision, self.compacted, self.keys, self.leases].map(|number| number.to_string()));

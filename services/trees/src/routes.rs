@@ -12,7 +12,7 @@ use client::tree::{ChangeDetail, KeyRange, TreeChange, TreeCommand, TreeError, T
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::{Admin, Read, Write};
-use service_host::{Caller, Host, Problem, Routes};
+use service_host::{CONFIRMATION_REQUIRED, Caller, ConfirmQuery, Host, Problem, Routes};
 
 pub(crate) const MEMORY_ACCOUNT: &str = "tree reads";
 
@@ -100,6 +100,7 @@ pub(crate) fn routes() -> Routes {
         .route("GET /", Read, list_trees, "list", "List the trees")
         .route("GET /{tree}", Read, get_tree, "get", "Read a tree's revision and size")
         .route("PUT /{tree}", Write, put_tree, "put", "Create a tree, or change its retention")
+        .extend_route_doc(|doc| doc.with_responses(&[CONFIRMATION_REQUIRED]))
         .route("DELETE /{tree}", Admin, delete_tree, "delete", "Start to delete a tree with its history")
         .with_success_status(202)
         .route("GET /{tree}/keys", Read, get_keys, "listKeys", "List keys at a revision")
@@ -126,15 +127,18 @@ async fn put_tree(
     Extension(caller): Extension<Caller>,
     host: State<Host>,
     name: Path<String>,
+    Query(ConfirmQuery { confirm }): Query<ConfirmQuery>,
     Json(settings): Json<TreeSettings>,
 ) -> Result<Json<TreeSummary>, Problem> {
-    if settings.retention_ms.is_some() {
+    let tree = host.space().tree(&name)?;
+    if let Some(retention_ms) = settings.retention_ms {
         authorized_tree(&host, &caller, &name).await?;
+        match tree.state().await {
+            Err(TreeError::Refused(TreeRefusal::NoTree)) => {}
+            state => confirm.check(TreeSummary::new(&name, state?).describe_loss(retention_ms))?,
+        }
     }
-    host.space()
-        .tree(&name)?
-        .execute(&settings.retention_ms.map_or(TreeCommand::Open, TreeCommand::SetRetention))
-        .await?;
+    tree.execute(&settings.retention_ms.map_or(TreeCommand::Open, TreeCommand::SetRetention)).await?;
     get_tree(host, name).await
 }
 

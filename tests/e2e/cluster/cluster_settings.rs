@@ -97,8 +97,11 @@ async fn an_unknown_node_keeps_all_until_the_cluster_has_a_value() {
     cluster.flotilla(1, &["setting", "set", "services.logs.seal_age_ms", "1"]).await;
     let refused = run(["setting", "set", HOUR_DAYS, "0", "--nodes", node.http()]).await;
     assert!(refused.stderr.contains("must be a number from 1 to 36500"), "{}", refused.stderr);
-    cluster.flotilla(0, &["setting", "set", "services.logs.retention_bytes", "1"]).await;
-    cluster.flotilla(0, &["setting", "set", "services.files.transfer_ttl_ms", "77"]).await;
+    let unconfirmed = cluster.cli().run("setting set services.files.transfer_ttl_ms 77").await;
+    unconfirmed.expect(2, &["from unlimited to 77", "--yes"]);
+    assert_eq!(value_of(node, "services.files.transfer_ttl_ms").await, 0);
+    cluster.flotilla(0, &["setting", "set", "services.logs.retention_bytes", "1", "--yes"]).await;
+    cluster.flotilla(0, &["setting", "set", "services.files.transfer_ttl_ms", "77", "--yes"]).await;
     let line = await_log_line(&cluster, "retention has deleted the oldest log lines").await;
     assert!(line.ends_with("retention_bytes=1"), "{line}");
     let line = await_log_line(&cluster, "retention has deleted a file").await;
@@ -113,7 +116,7 @@ async fn a_restore_brings_the_longer_retention() {
         tokio::join!(Cluster::start(original), Cluster::start(shape(1, &[])), Cluster::start(shape(1, &[])));
     let time_s = days_ago(&source.nodes()[0], 4_000).await;
     import_rainfall(&source.nodes()[0], time_s).await;
-    source.flotilla(0, &["setting", "set", "services.logs.retention_days", "7"]).await;
+    source.flotilla(0, &["setting", "set", "services.logs.retention_days", "7", "--yes"]).await;
     let report = "/v1/spaces/flotilla-settings/kv?prefix=%7Bsettings%7D/node/";
     let has_report = async || source.nodes()[0].get_json(report).await?.pointer("/keys/0").map(drop);
     until_some("the node's report is stored", has_report).await;
@@ -134,7 +137,8 @@ async fn a_restore_brings_the_longer_retention() {
     }
     let report = doctor(&whole).await;
     assert!(report.contains(&format!("prolongs this cluster's retention: {HOUR_DAYS} is 36500")), "{report}");
-    whole.flotilla(0, &["setting", "unset", HOUR_DAYS]).await;
+    whole.cli().run(&["setting", "unset", HOUR_DAYS]).await.expect(2, &["from 36500 to 3650", "--yes"]);
+    whole.flotilla(0, &["setting", "unset", HOUR_DAYS, "--yes"]).await;
     await_log_line(&whole, "retention has deleted metrics").await;
 }
 
@@ -159,6 +163,6 @@ async fn a_full_cluster_takes_a_lower_retention() {
         async || Some(node.api().try_send("PUT /v1/kv/new", "data").await?).filter(|put| put.status == 507);
     until_some("the node refuses new data", refuses).await;
     until_some("its report is replaced", || has_stored(node, "4321")).await;
-    cluster.flotilla(0, &["setting", "set", "services.logs.retention_bytes", "1"]).await;
+    cluster.flotilla(0, &["setting", "set", "services.logs.retention_bytes", "1", "--yes"]).await;
     await_log_line(&cluster, "retention has deleted the oldest log lines").await;
 }

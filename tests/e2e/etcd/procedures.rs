@@ -34,7 +34,9 @@ async fn http_reads_a_tree_and_its_history() {
     api.get("/keys?limit=1001").await.expect(400);
 
     let cli = etcd.cluster.cli();
-    cli.text("tree set etcd --retention 1s").await;
+    cli.run("tree set etcd --retention 1s").await.expect(2, &["discards the history", "--yes"]);
+    assert_eq!(cli.json("tree show etcd").await["retention_ms"], 3_600_000);
+    cli.text("tree set etcd --retention 1s --yes").await;
     until("the history is compacted", async || api.get("/changes?from=4").await.status == 410).await;
     assert_eq!(cli.json("tree show etcd").await["keys"], 1);
     cli.text("tree delete etcd --yes").await;

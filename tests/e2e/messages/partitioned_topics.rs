@@ -221,7 +221,9 @@ async fn the_command_produces_and_consumes(nodes: &SecuredCluster) {
     for released in ["rm absent", "describe absent", "config absent"] {
         topic(released, 1).await;
     }
-    topic("config shell --reset retention.ms --partitions 2", 0).await;
+    topic("config shell retention.ms=-1", 0).await;
+    topic("config shell --reset retention.ms", 2).await;
+    topic("config shell --reset retention.ms --partitions 2 --yes", 0).await;
     assert!(
         topic("ls --output json", 0).await.contains(r#"{"name":"shell","partition_count":2,"config":{}}"#)
     );

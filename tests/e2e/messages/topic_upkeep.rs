@@ -129,7 +129,7 @@ async fn a_full_node_can_be_consumed_and_emptied() {
     // Compaction writes its segments as sealing does.
     let config =
         json!({"config": {"cleanup.policy": "compact", "segment.ms": "1", "retention.ms": "9000000"}});
-    broker.call("PATCH /v1/topics/orders", &config.to_string()).await;
+    broker.call("PATCH /v1/topics/orders?confirm=true", &config.to_string()).await;
     until("the records have moved into a chunk", async || {
         let page = broker.call("GET /v1/topics/orders/records", "").await.json();
         page["records"][0]["offset"] == 3
@@ -220,7 +220,7 @@ async fn consumers_report_a_lost_chunk() {
     });
     assert!(failed.await["why"].to_string().contains("offsets 1 to 1"));
 
-    broker.cluster.api(1).call("PUT /v1/pubsub/settings/orders", json!({"bytes_max": 1})).await;
+    broker.cluster.api(1).call("PUT /v1/pubsub/settings/orders?confirm=true", json!({"bytes_max": 1})).await;
     until_some("pub/sub's retention has passed the lost chunk", async || {
         (client.describe_topic("orders").await.ok()?.partitions[0].start_offset == 3).then_some(())
     })

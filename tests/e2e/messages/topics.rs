@@ -273,9 +273,14 @@ async fn the_acknowledgement_timeout_is_a_setting() {
     nodes.keep("jobs.a", json!({})).await;
     eventually("the timeout is gone", async || (setting().await? == json!({})).then_some(())).await;
 
-    assert_eq!(pubsub(&["--ack-timeout", "2s", "create", "jobs.a", "--max-age", "1m"]).await.code(), Some(0));
+    pubsub(&["create", "jobs.a", "--max-age", "1m"]).await.expect(2, &["of jobs.a beyond age_ms_max=60000"]);
+    assert_eq!(
+        pubsub(&["--ack-timeout", "2s", "create", "jobs.a", "--max-age", "1m", "--yes"]).await.code(),
+        Some(0)
+    );
     assert_eq!(setting().await, Some(json!({"age_ms_max": 60_000, "ack_timeout_ms": 2000})));
+    pubsub(&["delete", "jobs.a"]).await.expect(2, &["of jobs.a beyond count_max=9"]);
     for code in [0, 3] {
-        assert_eq!(pubsub(&["delete", "jobs.a"]).await.code(), Some(code));
+        assert_eq!(pubsub(&["delete", "jobs.a", "--yes"]).await.code(), Some(code));
     }
 }

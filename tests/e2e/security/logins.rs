@@ -60,8 +60,8 @@ fn login_flags(folder: &ScratchDir, secret: &str) -> String {
     format!("--s3-key-from {file} --kafka-login-from {file}")
 }
 
-/// Chosen logins survive a restart, overlap during a rotation, and end with their secret. No log or record shows them, and a
-/// restore brings them back only with the recovery key.
+/// Chosen logins survive a restart, overlap during a rotation, and end only if one replaces or drops them. No log or record shows
+/// them, and a restore brings them back only with the recovery key.
 #[tokio::test(flavor = "multi_thread")]
 async fn chosen_logins_follow_their_token() {
     let (mut node, restored) = tokio::join!(LoginNode::start(), LoginNode::start());
@@ -87,8 +87,16 @@ async fn chosen_logins_follow_their_token() {
         node.await_s3_answer(secret, ACCEPTED).await;
         assert!(node.log_in_to_kafka(secret).await.is_some());
     }
-    let mut connection = node.log_in_to_kafka(NEW).await.expect("the login is valid");
-    assert!(cli.expect(0, "token rotate app").await.all_text().contains("ends with the old secret"));
+    assert!(cli.expect(0, "token rotate app").await.all_text().contains("stays valid"));
+    node.await_s3_answer(OLD, "SignatureDoesNotMatch").await;
+    node.await_s3_answer(NEW, ACCEPTED).await;
+    let mut connection = node.log_in_to_kafka(NEW).await.expect("the login is inherited");
+    let other = folder.path("other");
+    std::fs::write(&other, format!("KAFKA_USERNAME=other\nKAFKA_PASSWORD={NEW}\n"))
+        .expect("the folder is writable");
+    let replacing = cli.run(format!("token rotate app --kafka-login-from {other}").as_str()).await;
+    replacing.expect(2, &[&format!("ends the login kafka:{ID}"), "--yes"]);
+    cli.expect(0, "token rotate app --drop-s3-key --drop-kafka-login").await;
     node.await_s3_answer(NEW, "InvalidAccessKeyId").await;
     assert_eq!(connection.next_frame().await, None);
 

@@ -1,12 +1,14 @@
 //! Tokens in real nodes: what the logs keep of them, which clock they expire by, and what a caller without one may hold.
 
 use crate::support::{
-    ClusterExt, RedisConnection, SecuredCluster, ShapeExt, one_node, start_with_service, until,
+    Cli, ClusterExt, RedisConnection, RunExt, SecuredCluster, ShapeExt, one_node, start_with_service, until,
 };
 use client::TokenEdit;
 use futures_util::future::join_all;
 use serde_json::json;
 use tests::{Shape, eventually, http};
+use tokio::io::AsyncReadExt;
+use tokio::net::{TcpListener, TcpStream};
 
 const HOUR_MS: i64 = 3_600_000;
 
@@ -138,4 +140,36 @@ async fn services_watch_beside_a_greedy_user() {
         status["watches"].as_array()?.iter().any(|watch| watch["space"] == "redis").then_some(())
     })
     .await;
+}
+
+/// An admin who rotates their own token keeps the old secret if the reply is lost, and loses it once the new one is stored.
+#[tokio::test(flavor = "multi_thread")]
+async fn rotating_ones_own_token_survives_a_lost_reply() {
+    let secured = SecuredCluster::start(one_node()).await;
+    let old = secured.create_token(json!({"name": "own", "role": "admin"})).await;
+    let file = secured.cluster.path("own-token");
+    std::fs::write(&file, &old).expect("the folder is writable");
+    let rotate = format!("token rotate own --to {file}");
+    let node = secured.cluster.nodes()[0].http();
+
+    let proxy = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let behind_proxy = Cli::new(&proxy.local_addr().expect("an address").to_string()).with_token_file(&file);
+    let lose_reply = async {
+        let (mut command, _) = proxy.accept().await.expect("the command connects");
+        let (mut replies, mut requests) =
+            TcpStream::connect(node).await.expect("the node listens").into_split();
+        let mut status = [0; 12];
+        tokio::select! {
+            ended = tokio::io::copy(&mut command, &mut requests) => panic!("the command has left: {ended:?}"),
+            read = replies.read_exact(&mut status) => read.expect("the node answers"),
+        };
+        assert_eq!(&status, b"HTTP/1.1 200");
+    };
+    let (lost, ()) = tokio::join!(behind_proxy.run(rotate.as_str()), lose_reply);
+    lost.expect(5, &["the old secret is still valid"]);
+
+    let cli = Cli::new(node).with_token_file(&file);
+    cli.expect(0, rotate.as_str()).await;
+    assert_eq!(cli.json("token show own").await["until_ms"], json!([null]));
+    secured.api_as(1, &old).send("GET /v1/tokens", "").await.expect(401);
 }

@@ -49,7 +49,7 @@ impl MessagingCluster {
 
     /// Stores a topic's setting.
     pub async fn keep(&self, topic: &str, setting: Value) {
-        self.api().retry(&format!("PUT /v1/pubsub/settings/{topic}"), setting).await;
+        self.api().retry(&format!("PUT /v1/pubsub/settings/{topic}?confirm=true"), setting).await;
     }
 
     /// How many messages a persistent topic has.

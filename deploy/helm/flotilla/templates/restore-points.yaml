@@ -3,7 +3,7 @@
 {{- $labels := dict "app.kubernetes.io/name" "flotilla-recorder" "app.kubernetes.io/instance" .Release.Name }}
 {{- $folder := print (include "flotilla.backupDestination" . | trimSuffix "/") "/points" }}
 {{- $args := list "restore-point" "record" $folder (print "--every=" $points.every) }}
-{{- with $points.keep }}{{ $args = append $args (print "--keep=" .) }}{{ end -}}
+{{- with $points.keep }}{{ $args = concat $args (list (print "--keep=" .) "--yes") }}{{ end -}}
 apiVersion: apps/v1
 kind: Deployment
 {{ include "flotilla.metadata" (list . "-points") }}

@@ -57,7 +57,7 @@ impl PointFolder {
         }
         let catalog = PointCatalog::read(path)?;
         let mut folder = Self { catalog, rule: rule.clone().unwrap_or_default(), interval, observer };
-        if let Some(latest) = folder.latest_intact_manifest()? {
+        if let Some(latest) = latest_intact_manifest(&folder.catalog)? {
             if latest.manifest.is_of_other_cluster(cluster_id) {
                 let why = format!(
                     "{} holds the restore points of another cluster: use another folder",
@@ -102,7 +102,7 @@ impl PointFolder {
     /// Fails if the latest point has writes that `snapshot` lacks, and pins it. It looks only at the points that were listed last,
     /// which must have been before the snapshot began.
     pub(crate) fn check_not_rolled_back(&self, snapshot: &BackupManifest) -> Result<(), Error> {
-        check_not_rolled_back(snapshot, self.latest_intact_manifest()?.iter())
+        check_not_rolled_back(snapshot, latest_intact_manifest(&self.catalog)?.iter())
     }
 
     /// Begins a point on the one with `base_id`, or a full one; `None` if that base is gone or broken.
@@ -175,15 +175,24 @@ impl PointFolder {
         });
         PointPosition { number, recorded_ms, stored_bytes: 0 }
     }
+}
 
-    fn latest_intact_manifest(&self) -> Result<Option<StoredBackup>, Error> {
-        for point in self.catalog.points.iter().rev() {
-            if let Some(backup) =
-                self.catalog.open_generation(point.name)?.ok().filter(StoredBackup::has_intact_manifest)
-            {
-                return Ok(Some(backup));
-            }
-        }
-        Ok(None)
+/// The retention rule of the latest point in the folder at `path`; `None` if there is no such point, or its rule is invalid.
+pub fn read_folder_retention(path: &BackupPath) -> Result<Option<PointRetention>, Error> {
+    if path.entry_names().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound) {
+        return Ok(None);
     }
+    let latest = latest_intact_manifest(&PointCatalog::read(path)?)?;
+    Ok(latest.and_then(|latest| latest.manifest.retention.as_ref()?.parse().ok()))
+}
+
+fn latest_intact_manifest(catalog: &PointCatalog) -> Result<Option<StoredBackup>, Error> {
+    for point in catalog.points.iter().rev() {
+        if let Some(backup) =
+            catalog.open_generation(point.name)?.ok().filter(StoredBackup::has_intact_manifest)
+        {
+            return Ok(Some(backup));
+        }
+    }
+    Ok(None)
 }

@@ -8,7 +8,7 @@ use common::units::parse_duration;
 use flotilla_backup::bucket_name;
 use kvserver::service::{BackupScheduleJson, BackupStatusJson};
 use rustix::process::{Signal, getpid, kill_process};
-use serde_json::json;
+use serde_json::{Value, json};
 use service_cli::arguments::{read_time_argument, to_millis};
 use service_cli::{Failure, RouteCall};
 use shardctrler::BackupSchedule;
@@ -31,33 +31,63 @@ enum BackupScheduleCommand {
     /// Show the schedule and the last good backup; the default
     #[command(after_long_help = "Example:\n  flotilla backup schedule show")]
     Show,
-    /// Have the nodes take backups, the first at once. They read their secrets from the settings backup.*
+    /// Have the nodes take backups, the first at once, or change their schedule. They read their secrets from the settings backup.*
     ///
-    /// A cluster has one schedule, which this replaces.
+    /// A cluster has one schedule. If it exists, only what you name changes, and the command asks before it keeps fewer backups
+    /// or keeps them for less time.
     #[command(visible_alias = "set")]
     #[command(
-        after_long_help = "Example:\n  flotilla backup schedule create s3://backups/flotilla --every 6h --keep 28"
+        after_long_help = "Examples:\n  flotilla backup schedule create s3://backups/flotilla --every 6h --keep 28\n  flotilla backup schedule set --at 04:00"
     )]
     Create {
-        /// s3://BUCKET/PATH, or an absolute path on the nodes. The backups go to a subfolder named after the cluster's id
-        destination: String,
-        /// The time between backups: 30m, 6h, 1d
-        #[arg(long, value_name = "TIME", default_value = "1d", value_parser = parse_interval_ms)]
-        every: u64,
-        /// The time of day from which the intervals count; local time unless it names a zone
-        #[arg(long, value_name = "HH:MM", default_value = "03:00 UTC", value_parser = parse_time_of_day_ms)]
-        at: u64,
-        /// Keep this many backups, and those that they build on
-        #[arg(long, value_name = "COUNT", default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..))]
-        keep: u32,
-        /// Leave out buckets, files, topics, logs and metrics
+        /// s3://BUCKET/PATH, or an absolute path on the nodes; a new schedule needs it. The backups go to a subfolder named after
+        /// the cluster's id
+        destination: Option<String>,
+        /// The time between backups: 30m, 6h, 1d [default for a new schedule: 1d]
+        #[arg(long, value_name = "TIME", value_parser = parse_interval_ms)]
+        every: Option<u64>,
+        /// The time of day from which the intervals count; local time unless it names a zone [default for a new schedule: 03:00 UTC]
+        #[arg(long, value_name = "HH:MM", value_parser = parse_time_of_day_ms)]
+        at: Option<u64>,
+        /// Keep this many backups, and those that they build on [default for a new schedule: 7]
+        #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+        keep: Option<u32>,
+        #[command(flatten)]
+        files: ScheduledFilesArgs,
+        /// Do not ask before earlier backups are deleted
         #[arg(long)]
-        without_files: bool,
+        yes: bool,
     },
     /// Stop taking backups; the existing ones stay
     #[command(visible_alias = "remove")]
     #[command(after_long_help = "Example:\n  flotilla backup schedule delete")]
     Delete,
+}
+
+// A doc comment would replace the command's own help.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ScheduledFilesArgs {
+    /// Leave out buckets, files, topics, logs and metrics
+    #[arg(long)]
+    without_files: bool,
+    /// Include them, as a new schedule does by default
+    #[arg(long, conflicts_with = "without_files")]
+    with_files: bool,
+}
+
+impl ScheduledFilesArgs {
+    /// `None` if neither flag is given.
+    pub(crate) fn without_files(&self) -> Option<bool> {
+        (self.without_files || self.with_files).then_some(self.without_files)
+    }
+}
+
+/// A request that changes those of `fields` that are not null. Earlier releases refuse a null.
+pub(crate) fn schedule_update(path: &str, mut fields: Value) -> RouteCall {
+    if let Some(fields) = fields.as_object_mut() {
+        fields.retain(|_, value| !value.is_null());
+    }
+    RouteCall::put(path, fields)
 }
 
 pub(super) async fn run_schedule_command(
@@ -71,13 +101,18 @@ pub(super) async fn run_schedule_command(
             };
             admin::request_and_print(admin, RouteCall::get(BackupStatusJson::PATH), text).await
         }
-        Some(BackupScheduleCommand::Create { destination, every, at, keep, without_files }) => {
-            check_destination_address(destination)?;
+        Some(BackupScheduleCommand::Create { destination, every, at, keep, files, yes }) => {
+            destination.as_deref().map_or(Ok(()), check_destination_address)?;
             let body = json!({
-                "destination": destination, "interval_ms": every, "offset_ms": at, "keep": keep, "without_files": without_files,
+                "destination": destination, "interval_ms": every, "offset_ms": at, "keep": keep, "without_files": files.without_files(),
             });
             let done = "backups are scheduled; `flotilla backup schedule` shows whether they succeed";
-            admin::request_map_change(admin, RouteCall::put(BackupScheduleJson::PATH, body), done).await
+            admin::request_map_change(
+                admin,
+                schedule_update(BackupScheduleJson::PATH, body).confirmed(*yes),
+                done,
+            )
+            .await
         }
         Some(BackupScheduleCommand::Delete) => {
             admin::request_map_change(

@@ -1,4 +1,4 @@
-//! The flags that `record` and `schedule create` share.
+//! The flags that say how often points are recorded, and what they hold.
 
 use crate::commands::backup::schedule::parse_interval_ms;
 use flotilla_backup::PointRetention;
@@ -17,7 +17,7 @@ pub(super) struct PointPolicyArgs {
     pub(super) without_files: bool,
 }
 
-fn parse_point_interval_ms(text: &str) -> Result<u64, String> {
+pub(super) fn parse_point_interval_ms(text: &str) -> Result<u64, String> {
     let ms = parse_interval_ms(text).ok().filter(|ms| RestorePointSchedule::INTERVAL_MS.contains(ms));
     ms.ok_or_else(|| "expected 1s to 1d, with its unit".to_owned())
 }

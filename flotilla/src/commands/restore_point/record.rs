@@ -5,13 +5,14 @@ use crate::commands::admin::connector::command_context;
 use crate::commands::backup::NodeDiskArgs;
 use crate::commands::backup::schedule::terminate_with_parent;
 use crate::commands::backup::storage::StorageArgs;
-use crate::commands::backup_error::into_failure;
+use crate::commands::backup_error::{from_failure, into_failure};
 use crate::commands::interruption::{interruptible, run_until_signal};
 use crate::commands::observer::TerminalObserver;
 use crate::server::backup_runner::{DAMAGED_EXIT_CODE, RecorderMessage};
 use flotilla_backup::{
     Context, Error, Observer, Progress, Question, RecordedPoint, RecorderEvent, RecorderOptions, Stage,
-    find_recording_folder, good_point_record, probe_recorder, record_points, report_point_attempt,
+    find_recording_folder, good_point_record, probe_recorder, read_folder_retention, record_points,
+    report_point_attempt,
 };
 use futures_util::future::LocalBoxFuture;
 use serde_json::json;
@@ -19,10 +20,10 @@ use service_cli::arguments::to_millis;
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::format_bytes;
-use service_cli::{Failure, NodesFlag, ShutdownSignal};
+use service_cli::{Failure, NodesFlag, ShutdownSignal, confirm_loss};
 use shardctrler::BackupRecord;
 use std::cell::Cell;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -55,6 +56,9 @@ pub(super) struct RecordArgs {
     /// Stop after this many points
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
+    /// Do not ask if --keep keeps less than the folder's rule
+    #[arg(long)]
+    yes: bool,
     /// Run as the child of a node, which reads the output, and ends the command by closing standard input
     #[arg(long, hide = true)]
     scheduled: bool,
@@ -102,7 +106,25 @@ pub(super) async fn run(args: &RecordArgs) -> Result<(), Failure> {
             record_points(&context, &options, |event| send_to_parent(&to_message(&options, event)));
         run_until_signal(&mut signals, recording, POINTS_STAY).await
     } else {
+        if !args.yes {
+            run_until_signal(&mut signals, confirm_retention(&options, &args.destination), "").await?;
+        }
         record_in_foreground(&context, &options, args.output, &mut signals).await
+    }
+}
+
+/// Asks if `--keep` removes points that the folder's rule keeps.
+async fn confirm_retention(options: &RecorderOptions, destination: &Path) -> Result<(), Error> {
+    let Some(new) = &options.retention else { return Ok(()) };
+    match read_folder_retention(&options.folder)? {
+        Some(old) if !new.keeps_all_of(&old) => {
+            let folder = destination.display();
+            let loss = format!(
+                "this deletes the restore points in {folder} that {new} does not keep; the folder keeps {old}"
+            );
+            confirm_loss(&loss, "").await.map_err(from_failure)
+        }
+        _ => Ok(()),
     }
 }
 

@@ -31,6 +31,32 @@ pub(crate) struct ChosenLoginArgs {
     zookeeper_network: Vec<String>,
 }
 
+// The logins that a rotation ends with the old secret.
+#[derive(Debug, clap::Args)]
+pub(crate) struct DroppedLoginArgs {
+    /// End the chosen S3 key with the old secret
+    #[arg(long, conflicts_with = "finish")]
+    drop_s3_key: bool,
+    /// End the chosen Kafka login with the old secret
+    #[arg(long, conflicts_with = "finish")]
+    drop_kafka_login: bool,
+    /// End the ZooKeeper logins with the old secret
+    #[arg(long, conflicts_with = "finish")]
+    drop_zookeeper_logins: bool,
+}
+
+impl DroppedLoginArgs {
+    /// The fields of the request that are true.
+    pub(super) fn fields(&self) -> impl Iterator<Item = &'static str> + use<> {
+        let flags = [
+            ("drop_s3", self.drop_s3_key),
+            ("drop_kafka", self.drop_kafka_login),
+            ("drop_zookeeper", self.drop_zookeeper_logins),
+        ];
+        flags.into_iter().filter_map(|(field, is_set)| is_set.then_some(field))
+    }
+}
+
 impl ChosenLoginArgs {
     /// The logins by protocol. A file that several flags name is read once, because it may be a pipe.
     fn read_files(&self) -> Result<Map<String, Value>, Failure> {

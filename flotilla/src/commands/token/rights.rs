@@ -27,7 +27,10 @@ pub(crate) struct TokenRightsArgs {
 pub(crate) struct EditTokenArgs {
     #[command(flatten)]
     replacement: TokenRightsArgs,
-    /// Add this scope and keep the others, whereas --role and --scope replace all rights; may be repeated
+    /// With --role: remove the token's limits to keys and services, which otherwise stay unless you name new ones
+    #[arg(long, requires = "role", conflicts_with_all = ["keys", "service", "scope"])]
+    unlimited: bool,
+    /// Add this scope and keep the others, whereas --scope replaces all rights; may be repeated
     #[arg(long, value_name = "SCOPE", conflicts_with_all = ["role", "keys", "service", "scope"])]
     add_scope: Vec<ServiceScope>,
     /// Remove this scope and keep the others; may be repeated
@@ -47,7 +50,17 @@ impl TokenRightsArgs {
 
 impl EditTokenArgs {
     pub(super) fn to_json(&self) -> Value {
-        let mut edit = self.replacement.to_json();
+        let mut edit = match &self.replacement {
+            TokenRightsArgs { role: Some(role), keys, service, .. }
+                if keys.is_empty() && service.is_empty() =>
+            {
+                json!({"role": role})
+            }
+            replacement => replacement.to_json(),
+        };
+        if self.unlimited {
+            edit["unlimited"] = json!(true);
+        }
         edit["add_scopes"] = json!(self.add_scope);
         edit["remove_scopes"] = json!(self.remove_scope);
         edit

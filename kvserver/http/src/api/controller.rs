@@ -14,11 +14,12 @@ use crate::http::response::Response;
 use crate::http::state::{GRACE, HttpServerState};
 use crate::http::target::QueryParams;
 use crate::service::{MapChangeResponseJson, MovePlanJson, PlannedMoveJson};
-use http_routes::{ParameterDoc, Problem, ResponseDoc, RouteDoc, format_etag};
+use http_routes::{Confirmation, ParameterDoc, Problem, ResponseDoc, RouteDoc, format_etag};
 use hyper::header::ETAG;
 use proto::request::{Operation, Request};
 use proto::{
-    Code, ControllerChange, ControllerReply, DEFAULT_SPACE, Epoch, Error, FailureOutcome, SpaceId, Version,
+    Code, ControllerChange, ControllerError, ControllerReply, DEFAULT_SPACE, Epoch, Error, FailureOutcome,
+    SpaceId, Version,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -30,6 +31,9 @@ use tokio::time::{Instant, timeout_at};
 
 /// The longest body: a few members with numbers.
 const BODY_BYTES_MAX: usize = 4 << 10;
+
+/// How often a partial update starts over because another change of the map came between.
+const UPDATE_RETRIES_MAX: usize = 16;
 
 /// The epoch that the map must be at.
 pub(super) const IF_EPOCH: ParameterDoc = ParameterDoc::optional_header(
@@ -65,6 +69,10 @@ pub(super) const GROUP: ParameterDoc =
 pub(super) const fn shard_parameter(name: &'static str) -> ParameterDoc {
     ParameterDoc::path_parameter(name, "", || json::integer_schema(0..=u32::MAX.into()))
 }
+
+/// See [`MapChangeOptions::update_attributes`].
+type AttributeUpdate<'a> =
+    dyn Fn(&ClusterAttributes, &Confirmation) -> Result<ClusterChange, Problem> + Sync + 'a;
 
 /// The options of a map change: its timeout and expected epoch.
 pub(super) struct MapChangeOptions<'a> {
@@ -107,6 +115,41 @@ impl<'a> MapChangeOptions<'a> {
         let deadline = self.server.request_deadline(&self.query)?;
         let asking = self.server.service.change_cluster(self.expect, change, deadline);
         await_controller(deadline, asking, FailureOutcome::Unknown).await.map(map_change_response)
+    }
+
+    /// Sends the change that `decide` derives from the current attributes and the request's confirmation. The controller applies it
+    /// only at the epoch of those attributes, so it undoes no concurrent change, and loses nothing that `decide` has not seen.
+    pub(super) async fn update_attributes(self, decide: &AttributeUpdate<'_>) -> Result<Response, Problem> {
+        let deadline = self.server.request_deadline(&self.query)?;
+        let node = &self.server.service;
+        let mut retries = 0..UPDATE_RETRIES_MAX;
+        loop {
+            if !node.refresh_map(deadline).await {
+                let why = "this node cannot get the current map from the controller";
+                return Err(Error::new(Code::Unavailable, why).into());
+            }
+            // In this order, the attributes are at least as recent as the epoch.
+            let map = self.server.reader.read_on_blocking_thread(|node| node.cluster_map()).await?;
+            let change = decide(&node.attributes(), &self.query.confirmation())?;
+            let expect = self.expect.unwrap_or(map.shard_map.epoch);
+            if expect != map.shard_map.epoch {
+                let mismatch = ControllerError::EpochMismatch { current: map.shard_map.epoch };
+                return Err(problem::from_controller_error(&mismatch));
+            }
+            let asking = async {
+                match node.change_cluster(Some(expect), change, deadline).await {
+                    Err(ExecuteError::Refused(ControllerError::EpochMismatch { .. }))
+                        if retries.next().is_some() =>
+                    {
+                        Ok(None)
+                    }
+                    result => result.map(Some),
+                }
+            };
+            if let Some(reply) = await_controller(deadline, asking, FailureOutcome::Unknown).await? {
+                return Ok(map_change_response(reply));
+            }
+        }
     }
 
     /// Asks the controller which moves the change would cause.

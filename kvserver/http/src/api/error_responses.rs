@@ -64,7 +64,8 @@ pub(super) const MAP_CONFLICT: ResponseDoc = problem_doc(
     "MapConflict",
     "The map does not allow it now, and nothing has changed: `epoch_mismatch`, `stale`, `born`, \
      `group_id_used`, `group_leaving`, `last_group`, `group_in_use`, `no_place`, `no_quorum`, `node_in_use`, \
-     `shard_moving`, `shard_there`, `shard_not_moving`, `space_name_used`, `level_too_low`, `earlier_build`.",
+     `shard_moving`, `shard_there`, `shard_not_moving`, `space_name_used`, `level_too_low`, `earlier_build`, \
+     `confirmation_required`.",
     &[],
 );
 pub(super) const TRANSFER_REFUSED: ResponseDoc = problem_doc(

@@ -14,7 +14,10 @@ use crate::service::{
     AuditEntryJson, AuditLogJson, IssuedCredentialsJson, IssuedTokenJson, S3KeyJson, TokenJson,
     TokenListJson, TokenReachJson, TokensJson,
 };
-use crate::tokens::{IssuedToken, NAME_USED, NO_SUCH_TOKEN, RecoveryKey, StoredAuditEntry, TokenStore};
+use crate::tokens::{
+    IssuedToken, NAME_USED, RecoveryKey, Rotation, StoredAuditEntry, TokenStore, login_labels,
+    map_token_not_found,
+};
 use access::{
     Authenticator, Caller, Digest, Grant, NODE_PREFIX, S3Key, SealedLogin, SigningKey, TokenMode,
     TokenRecord, TokenRights, is_token_name, redact_audit_entry,
@@ -22,7 +25,9 @@ use access::{
 use common::btree::CollectBTree;
 use futures_util::FutureExt;
 use http_routes::RoutePermission::Cluster;
-use http_routes::{BodyContentDoc, ParameterDoc, Problem, ResponseDoc, RouteDoc};
+use http_routes::{
+    BodyContentDoc, CONFIRM, CONFIRMATION_REQUIRED, ParameterDoc, Problem, ResponseDoc, RouteDoc,
+};
 use hyper::StatusCode;
 use proto::{Code, Error, NodeId, Right};
 use requests::{ChosenLogins, CreateTokenRequest, EditTokenRequest, parse_rights};
@@ -66,18 +71,22 @@ pub(super) fn routes() -> Vec<Route> {
         Route::new(DELETE, "/v1/tokens/{name}", Cluster(Right::Admin), limited_handler(revoke_token)).with_doc(
             RouteDoc::new("revokeToken", "Revoke a token")
                 .with_details(
-                    "Revoking a node's token is refused as long as the node is on the map. So is revoking the \
-                     last admin token, unless `last-admin` is set.",
+                    "Revoking a node's token is refused as long as the node is on the map. Revoking the last \
+                     admin token needs `confirm` or `last-admin`.",
                 )
-                .with_parameters(&[NAME, LAST_ADMIN, TIMEOUT])
-                .with_responses(&[ResponseDoc::new(204, "Revoked. All nodes reject it shortly."), NO_TOKEN])
+                .with_parameters(&[NAME, LAST_ADMIN, CONFIRM, TIMEOUT])
+                .with_responses(&[ResponseDoc::new(204, "Revoked. All nodes reject it shortly."), NO_TOKEN, CONFIRMATION_REQUIRED])
                 .with_responses(GROUP_ERRORS),
         ),
         Route::new(POST, "/v1/tokens/{name}/rotate", Cluster(Right::Admin), limited_handler(rotate_token)).with_doc(
             RouteDoc::new("rotateToken", "Give a token a new secret")
-                .with_parameters(&[NAME, KEEP, LASTS, S3, TIMEOUT])
+                .with_details(
+                    "The token keeps its rights and its chosen logins. A login with another id that replaces one needs \
+                     `confirm`, and so does rotating the request's own token without `keep`.",
+                )
+                .with_parameters(&[NAME, KEEP, LASTS, S3, CONFIRM, TIMEOUT])
                 .with_optional_body(BodyContentDoc::json_request_body::<ChosenLogins>())
-                .with_responses(&[created, NO_TOKEN])
+                .with_responses(&[created, NO_TOKEN, CONFIRMATION_REQUIRED])
                 .with_responses(GROUP_ERRORS),
         ),
         Route::new(POST, "/v1/tokens/{name}/finish-rotation", Cluster(Right::Admin), limited_handler(finish_rotation)).with_doc(
@@ -155,12 +164,6 @@ const LIMIT: ParameterDoc =
     ParameterDoc::optional_query("limit", "How many of the latest entries to return; default 100.", || {
         json::integer_schema(1..=AUDIT_ENTRIES_MAX)
     });
-
-/// Each login as `PROTOCOL:ID`, once.
-fn login_labels<'a>(logins: impl Iterator<Item = &'a SealedLogin>) -> Vec<String> {
-    let labels = logins.map(|login| login.protocol.label(&login.id));
-    labels.collect_set().into_iter().collect()
-}
 
 fn token_json(name: &str, record: &TokenRecord) -> TokenJson {
     let Grant { role, keys, services } = &record.grant;
@@ -244,13 +247,23 @@ async fn rotate_token(mut context: RequestContext<'_>) -> Result<Response, Probl
     let (name, query) = (context.path_parameter("name"), context.parse_query()?);
     check_token_name(name)?;
     let time = |name| Ok::<_, Problem>(query.number(name, 0, u64::MAX)?.map(Duration::from_millis));
-    let (keeps, lasts) = (time("keep")?.unwrap_or_default(), time("lasts")?);
+    let keeps = time("keep")?;
+    let lasts = time("lasts")?;
     context.add_audit_detail(&format_lifetime_flag(lasts));
     let signing_key = requested_signing_key(&context, &store, deadline).await?;
-    let inherits = !logins.drop_zookeeper;
-    let chosen = logins.seal(&context, &store, deadline).await?;
-    let made =
-        store.rotate(name, keeps, lasts, &chosen, inherits, deadline).await.map_err(map_token_not_found)?;
+    let rotation = Rotation {
+        keeps,
+        lasts,
+        dropped_services: logins.dropped_services(),
+        chosen: logins.seal(&context, &store, deadline).await?,
+        is_own_token: context.caller.name() == name,
+        confirmation: query.confirmation(),
+    };
+    let mut made = store.rotate(name, &rotation, deadline).await?;
+    // Ending the old secret at once is the answer to a leak, so only then do the surviving logins need a warning.
+    if keeps.is_some_and(|keeps| !keeps.is_zero()) {
+        made.inherited_logins.clear();
+    }
     Ok(new_token_response(&context, made, signing_key).await)
 }
 
@@ -262,6 +275,7 @@ async fn finish_rotation(context: RequestContext<'_>) -> Result<Response, Proble
         serde_json::from_value(json!(query.param_bytes("latest").map(String::from_utf8_lossy)))
             .map_err(|error| Problem::bad_request(format!("query parameter latest: {error}")))?;
     store.finish_rotation(name, latest, deadline).await.map_err(map_token_not_found)?;
+    await_local_propagation(&context, |authenticator| !authenticator.is_rotating(name)).await;
     Ok(response::empty_response(StatusCode::NO_CONTENT))
 }
 
@@ -313,8 +327,13 @@ async fn revoke_token(context: RequestContext<'_>) -> Result<Response, Problem> 
         Some(node) => check_node_removed(&context, node).await?,
         None => check_token_name(name)?,
     }
-    if !context.parse_query()?.parse_bool_param("last-admin")? {
-        store.check_not_last_admin(name, deadline).await.map_err(map_token_not_found)?;
+    let query = context.parse_query()?;
+    if !query.parse_bool_param("last-admin")?
+        && store.is_last_admin(name, deadline).await.map_err(map_token_not_found)?
+    {
+        let loss =
+            format!("this revokes {name}, the last admin's token, after which nobody can create tokens");
+        query.confirmation().check(Some(loss))?;
     }
     store.revoke_token(name, deadline).await.map_err(map_token_not_found)?;
     await_local_propagation(&context, |authenticator| !authenticator.knows(name)).await;
@@ -387,13 +406,6 @@ async fn check_node_removed(context: &RequestContext<'_>, node: &str) -> Result<
     }
 }
 
-fn map_token_not_found(error: Error) -> Error {
-    match error.code {
-        Code::NotFound | Code::UnknownSpace => Error::new(Code::NotFound, NO_SUCH_TOKEN),
-        _ => error,
-    }
-}
-
 fn audit_entry_json(StoredAuditEntry { at_ms, who, what, status }: StoredAuditEntry) -> AuditEntryJson {
     // Nodes of an earlier release store entries as they came.
     AuditEntryJson { at_ms, who, what: redact_audit_entry(&what).into_owned(), status }
@@ -417,7 +429,7 @@ async fn requested_signing_key(
 /// Responds with the new secret once this node accepts it.
 async fn new_token_response(
     context: &RequestContext<'_>,
-    IssuedToken { token, stored, ending_logins }: IssuedToken,
+    IssuedToken { token, stored, inherited_logins }: IssuedToken,
     signing_key: Option<SigningKey>,
 ) -> Response {
     let text = token.reveal();
@@ -428,9 +440,9 @@ async fn new_token_response(
     });
     let issued = IssuedTokenJson { token: text, about: token_json(token.name(), &stored.record) };
     let mut reach = reach_json(context.server, &stored.rights());
-    for label in login_labels(ending_logins.iter()) {
+    for label in login_labels(inherited_logins.iter()) {
         reach.warnings.push(format!(
-            "the login {label} ends with the old secret: to keep it, rotate again and choose it"
+            "the login {label} stays valid: if it has leaked too, rotate again and replace or drop it"
         ));
     }
     json::json_response(&IssuedCredentialsJson { issued, s3, reach: Some(reach) })

@@ -4,7 +4,7 @@
 //! they are. The parser rejects an invalid encoding rather than guessing, because a guess would name another
 //! key.
 
-use http_routes::Problem;
+use http_routes::{Confirmation, Problem};
 use std::borrow::Cow;
 
 /// What a `+` stands for.
@@ -103,6 +103,11 @@ impl<'a> QueryParams<'a> {
                 String::from_utf8_lossy(value)
             ))),
         }
+    }
+
+    /// The parameter `confirm`.
+    pub(crate) fn confirmation(&self) -> Confirmation {
+        Confirmation::new(String::from_utf8_lossy(self.param_bytes("confirm").unwrap_or_default()))
     }
 
     /// A boolean parameter: true if it has no value or the value `true`.

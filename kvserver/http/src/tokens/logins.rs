@@ -71,7 +71,7 @@ impl TokenStore {
             if let Some(taken) = stored.chosen_logins(now_ms).find(is_wanted) {
                 let service = taken.protocol.service();
                 let why = format!(
-                    "the id chosen for {service} belongs to the token {owner}: revoke or rotate that first"
+                    "the id chosen for {service} belongs to the token {owner}: revoke that first, or drop its login in a rotation"
                 );
                 return Err(Error::new(Code::BadRequest, why));
             }

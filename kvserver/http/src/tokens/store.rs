@@ -1,5 +1,6 @@
 //! Stores token records and the audit log in the cluster.
 
+use super::rotation::Rotation;
 use crate::own_space::create_own_space;
 use crate::service::{NodeApi, Operation, Reply, SequencedKey, WriteLeaseOptions};
 use access::{
@@ -7,6 +8,7 @@ use access::{
     StoredSecret, StoredToken, Token, TokenRecord, TokenRights, is_last_admin,
 };
 use bytes::Bytes;
+use http_routes::Problem;
 use proto::request::{self, KeyAction, KeyCondition, QualifiedKey, Request, Transaction, TransactionResult};
 use proto::{Code, Error, FormatLevel, KeyExpiry, WritePrecondition};
 use raftstore::WallClockSource;
@@ -40,9 +42,7 @@ const PAGE: u32 = 1_000;
 const PAGE_BYTES: u32 = 1 << 20;
 
 pub(crate) const NAME_USED: &str = "there is a token of this name: revoke it first, or rotate it";
-pub(crate) const NO_SUCH_TOKEN: &str = "there is no token of this name";
-const LAST_ADMIN: &str = "this is the last admin's token, and without it nobody can make tokens: make another first, or say --yes, in \
-                          the API last-admin=true";
+const NO_SUCH_TOKEN: &str = "there is no token of this name";
 
 /// See the module.
 #[derive(Clone)]
@@ -59,8 +59,8 @@ pub struct TokenStore {
 pub(crate) struct IssuedToken {
     pub(crate) token: Token,
     pub(crate) stored: StoredToken,
-    /// The chosen logins of earlier secrets, in protocols for which the new one has none.
-    pub(crate) ending_logins: Vec<SealedLogin>,
+    /// The chosen logins that it has from the previous secret.
+    pub(crate) inherited_logins: Vec<SealedLogin>,
 }
 
 /// A stored audit entry.
@@ -136,7 +136,7 @@ impl TokenStore {
         let mut stored = StoredToken::from(self.new_token_record(&token, rights.grant().clone(), lasts));
         stored.set_rights(rights);
         self.put_issued(&token, stored.clone(), chosen, WritePrecondition::Absent, deadline).await?;
-        Ok(IssuedToken { token, stored, ending_logins: Vec::new() })
+        Ok(IssuedToken { token, stored, inherited_logins: Vec::new() })
     }
 
     /// Replaces a token's rights by what `edit` makes of them, and returns the result. If another request changes the token meanwhile,
@@ -218,42 +218,41 @@ impl TokenStore {
         Ok(())
     }
 
-    /// Gives a token a new secret. The old one stays valid for `keeps`, so that clients can switch. The new one is valid for
-    /// `lasts`: zero means no expiry, `None` the old secret's lifetime.
+    /// Gives a token a new secret, which inherits the logins that the request neither replaces nor drops.
     pub(crate) async fn rotate(
         &self,
         name: &str,
-        keeps: Duration,
-        lasts: Option<Duration>,
-        chosen: &[SealedLogin],
-        inherits_logins: bool,
+        rotation: &Rotation,
         deadline: Instant,
-    ) -> Result<IssuedToken, Error> {
+    ) -> Result<IssuedToken, Problem> {
         loop {
-            let (mut stored, unchanged) = self.read_token_record(name, deadline).await?;
-            let (token, now_ms) = (fresh_token(name), self.majority_wall_clock_ms());
-            let inherited = if inherits_logins { stored.inherited_logins(chosen) } else { Vec::new() };
-            let chosen = &[chosen, &inherited[..]].concat();
-            let is_ending = |old: &&SealedLogin| chosen.iter().all(|new| new.protocol != old.protocol);
-            let ending_logins = stored.chosen_logins(now_ms).filter(is_ending).cloned().collect();
+            let (mut stored, unchanged) =
+                self.read_token_record(name, deadline).await.map_err(map_token_not_found)?;
+            rotation.confirmation.check(rotation.describe_loss(stored.latest_logins()))?;
+            let token = fresh_token(name);
+            let now_ms = self.majority_wall_clock_ms();
+            let inherited_logins = rotation.inherited_logins(stored.latest_logins());
+            let chosen = &[&rotation.chosen[..], &inherited_logins[..]].concat();
             let record = &mut stored.record;
-            let lasts_ms = match lasts {
+            let lasts_ms = match rotation.lasts {
                 Some(lasts) => Some(saturating_millis(lasts)).filter(|lasts_ms| *lasts_ms > 0),
                 None => record.lifetime_ms(),
             };
-            let ends_ms = now_ms.saturating_add(saturating_millis(keeps));
-            for secret in &mut record.secrets {
-                secret.until_ms = Some(secret.until_ms.map_or(ends_ms, |until| until.min(ends_ms)));
+            // An overlap beyond the end of time leaves the old secrets as they are.
+            if let Some(ends_ms) = now_ms.checked_add(saturating_millis(rotation.keeps.unwrap_or_default())) {
+                for secret in &mut record.secrets {
+                    secret.until_ms = Some(secret.until_ms.map_or(ends_ms, |until| until.min(ends_ms)));
+                }
             }
             record.secrets.retain(|secret| secret.is_good(now_ms));
             record.secrets.push(new_stored_secret(&token, now_ms, lasts_ms));
             record.created_ms = now_ms;
             self.mark_secret_imported(&token.digest(), &record.grant, deadline).await?;
             match self.put_issued(&token, stored.clone(), chosen, unchanged, deadline).await {
-                Ok(()) => return Ok(IssuedToken { token, stored, ending_logins }),
+                Ok(()) => return Ok(IssuedToken { token, stored, inherited_logins }),
                 // Another admin changed it in between.
                 Err(Error { code: Code::VersionMismatch { .. }, .. }) => {}
-                Err(error) => return Err(error),
+                Err(error) => return Err(error.into()),
             }
         }
     }
@@ -287,13 +286,10 @@ impl TokenStore {
         }
     }
 
-    /// Fails if this is the last token that can create others.
-    pub(crate) async fn check_not_last_admin(&self, name: &str, deadline: Instant) -> Result<(), Error> {
+    /// Whether this is the last token that can create others.
+    pub(crate) async fn is_last_admin(&self, name: &str, deadline: Instant) -> Result<bool, Error> {
         let records = self.list(deadline).await?.into_iter().map(|(name, stored)| (name, stored.record));
-        match is_last_admin(name, &Vec::from_iter(records), self.majority_wall_clock_ms()) {
-            true => Err(Error::new(Code::BadRequest, LAST_ADMIN)),
-            false => Ok(()),
-        }
+        Ok(is_last_admin(name, &Vec::from_iter(records), self.majority_wall_clock_ms()))
     }
 
     /// Deletes a token, valid or inactive. In the other order, one that is being resumed could escape.
@@ -521,6 +517,13 @@ impl TokenStore {
 fn new_stored_secret(token: &Token, now_ms: u64, lasts_ms: Option<u64>) -> StoredSecret {
     let until_ms = lasts_ms.map(|lasts_ms| now_ms.saturating_add(lasts_ms));
     StoredSecret { sha256: token.digest(), until_ms }
+}
+
+pub(crate) fn map_token_not_found(error: Error) -> Error {
+    match error.code {
+        Code::NotFound | Code::UnknownSpace => Error::new(Code::NotFound, NO_SUCH_TOKEN),
+        _ => error,
+    }
 }
 
 pub(super) fn unexpected_reply_error() -> Error {

@@ -473,8 +473,8 @@ async fn the_last_admin_stays() {
     let revoked = async |what: &str| stand.ask_as("admin", &format!("DELETE /v1/tokens/{what}"), b"").await;
     assert_eq!(revoked("one").await.status, 204);
     let refused = revoked("two").await;
-    assert_eq!(refused.status, 400);
-    assert!(refused.json()["detail"].as_str().unwrap().contains("last-admin=true"));
+    assert_eq!(refused.status, 409);
+    assert_eq!(refused.code(), "confirmation_required");
     assert!(stand.fake.value(b"{tokens}/two").is_some());
     assert_eq!(revoked("two?last-admin=true").await.status, 204);
 }

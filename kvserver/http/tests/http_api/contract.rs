@@ -193,6 +193,21 @@ async fn keep_tokens(stand: &Stand, document: &Value, served: &mut Served) {
         note(document, served, line, &stand.ask(line, &[json], body).await);
         refuse(stand, document, served, (line, &[json], body), [Code::NoLeader]).await;
     }
+    // The last admin's token, with a login that another would replace.
+    let secret = format!(r#""sha256":"{}""#, "0".repeat(64));
+    let logins = format!(
+        r#"[{{{secret},"scram":"","chosen":[{{"protocol":"zookeeper-subject","id":"CN=a","sealed":""}}]}}]"#
+    );
+    let record = format!(
+        r#"{{"grant":{{"role":"admin"}},"secrets":[{{{secret}}}],"created_ms":0,"logins":{logins}}}"#
+    );
+    stand.fake.store(b"{tokens}/t", record.into_bytes());
+    for (line, body) in [
+        ("POST /v1/tokens/t/rotate", &br#"{"zookeeper_subjects":["CN=b"]}"#[..]),
+        ("DELETE /v1/tokens/t", b""),
+    ] {
+        note(document, served, line, &stand.ask(line, &[json], body).await);
+    }
     for line in [
         "POST /v1/tokens",
         "POST /v1/tokens/t/rotate",

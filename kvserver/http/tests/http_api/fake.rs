@@ -15,10 +15,12 @@ use proto::{
     ClusterMap, Code, ControllerChange, ControllerCommand, ControllerReply, Epoch, Error, FormatLevel,
     GroupId, KeyExpiry, LeaseId, Limits, NodeId, Revision, ShardMap, Space, Version, WritePrecondition,
 };
-use shardctrler::{ClusterChange, ClusterCommand, Controller, ExecuteError, ShardMovePlan};
+use shardctrler::{
+    ClusterAttributes, ClusterChange, ClusterCommand, Controller, ExecuteError, ShardMovePlan,
+};
 use std::collections::BTreeMap;
 use std::future::ready;
-use std::sync::{Condvar, Mutex};
+use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -51,6 +53,8 @@ pub(crate) struct State {
     pub(crate) level: Option<FormatLevel>,
     /// What another writer stores right after the next call.
     pub(crate) racing_write: Option<(Bytes, Entry)>,
+    /// What another admin changes right after the next read of the attributes.
+    pub(crate) racing_change: Option<ClusterChange>,
     revision: u64,
 }
 
@@ -539,6 +543,15 @@ impl NodeApi for Fake {
     ) -> BoxFuture<'_, Result<kvserver_http::service::ControllerRebuildJson, ExecuteError>> {
         let command = ControllerCommand { expect, change: ControllerChange::MovesResume };
         self.controller(move |controller| controller.plan(&command).map(|_| Default::default())).boxed()
+    }
+
+    fn attributes(&self) -> Arc<ClusterAttributes> {
+        let mut state = self.state.lock().unwrap();
+        let attributes = Arc::new(state.controller.attributes().clone());
+        if let Some(change) = state.racing_change.take() {
+            state.controller.execute_cluster_command(&ClusterCommand::new(None, change)).unwrap();
+        }
+        attributes
     }
 
     fn change_cluster(

@@ -9,6 +9,7 @@ mod audit;
 mod batches;
 mod browsers;
 mod conditions;
+mod confirmation;
 mod contract;
 mod cost;
 mod fake;

@@ -114,7 +114,7 @@ async fn tokens_use_the_corrected_clock() {
     assert!(corrected_ms.abs_diff(local_ms - 10 * DAY_MS) < DAY_MS / 24, "{local_ms} {corrected_ms}");
     let revoke = async || stand.ask_as("admin", "DELETE /v1/tokens/lasting", b"").await.status;
     tokens.set_clock_offset(0);
-    assert_eq!(revoke().await, 400, "the other admin's token has expired");
+    assert_eq!(revoke().await, 409, "the other admin's token has expired");
     tokens.set_clock_offset(-10 * DAY_MS as i64);
     assert_eq!(revoke().await, 204);
 }

@@ -441,6 +441,12 @@ impl Authenticator {
         known.as_ref().is_some_and(|known| known.valid_holders(name).next().is_some())
     }
 
+    /// Whether the token of that name has more than one valid secret.
+    pub fn is_rotating(&self, name: &str) -> bool {
+        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
+        known.as_ref().is_some_and(|known| known.valid_holders(name).nth(1).is_some())
+    }
+
     /// Whether no valid secret of the token of that name has other rights than these.
     #[doc(hidden)]
     pub fn enforces(&self, name: &str, rights: &TokenRights) -> bool {

@@ -97,15 +97,10 @@ impl StoredToken {
         valid.filter_map(|secret| self.logins_of(secret)).flat_map(|logins| &logins.chosen)
     }
 
-    /// The logins that a rotation passes on to the next secret, unless `chosen` replaces them: ZooKeeper's, because ACLs name them.
-    #[doc(hidden)]
-    pub fn inherited_logins(&self, chosen: &[SealedLogin]) -> Vec<SealedLogin> {
+    /// The chosen logins of the latest secret, which a rotation passes on to the next.
+    pub fn latest_logins(&self) -> &[SealedLogin] {
         let latest = self.record.secrets.last().and_then(|secret| self.logins_of(secret));
-        let mut logins = latest.map(|logins| logins.chosen.clone()).unwrap_or_default();
-        logins.retain(|old| {
-            old.protocol.is_for_zookeeper() && chosen.iter().all(|new| new.protocol != old.protocol)
-        });
-        logins
+        latest.map_or(&[], |logins| logins.chosen.as_slice())
     }
 
     pub(crate) fn logins_of(&self, secret: &StoredSecret) -> Option<&SecretLogins> {
@@ -181,7 +176,7 @@ mod tests {
             let golden = full.replace("kafka", kind);
             let stored: StoredToken = serde_json::from_str(&golden).unwrap();
             assert_eq!(serde_json::to_string(&stored).unwrap(), golden);
-            assert_eq!(stored.inherited_logins(&[]).len(), 1);
+            assert_eq!(stored.latest_logins().len(), 1);
         }
         for golden in [format!("{{{record}}}"), full] {
             let stored: StoredToken = serde_json::from_str(&golden).unwrap();

@@ -92,11 +92,16 @@ pub(super) struct ScheduleAddArgs {
 impl ScheduleAddArgs {
     pub(super) async fn add_schedule(&self, client: &Client, output: OutputFormat) -> Result<(), Failure> {
         let (schedules, name) = (SchedulerClient::new(client), &self.name);
-        let schedule = self.options.apply_to(Schedule {
+        let old = if self.if_absent { None } else { schedules.get(name).await?.map(|known| known.schedule) };
+        if let Some(old) = &old {
+            self.options.confirm_keep(name, old).await?;
+        }
+        let mut schedule = self.options.apply_to(Schedule {
             overlap: self.overlap,
             missed: self.missed,
             ..Schedule::new(self.build_trigger()?, self.build_target(&WorkClient::new(client)).await?)
         });
+        schedule.keep = old.map_or(schedule.keep, |old| self.options.keep_after(&old));
         let outcome = match schedules.store_schedule(name, &schedule, self.if_absent).await {
             Err(Error::Rejected { code: Code::VersionMismatch { .. }, message }) => {
                 return Err(Failure::Exit(EXIT_CONDITION_FAILED, message));

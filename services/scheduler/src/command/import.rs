@@ -86,8 +86,14 @@ impl CrontabImportArgs {
             schedules.all().await?.into_iter().map(|known| (known.name, known.schedule)).collect_map();
         let (mut names, mut rejected, mut target) = (BTreeSet::new(), crontab.rejected.len(), None);
         for job in &crontab.jobs {
-            let schedule = self.build_schedule(job, &accounts)?;
+            let mut schedule = self.build_schedule(job, &accounts)?;
             let name = self.choose_name(job, &schedule, &existing, &names);
+            if let Some(old) = existing.get(&name) {
+                schedule.keep = self.options.keep_after(old);
+                if !self.dry_run {
+                    self.options.confirm_keep(&name, old).await?;
+                }
+            }
             match self.store_schedule(&schedules, &name, &schedule, existing.get(&name)).await {
                 Ok(verb) => {
                     let when = format_trigger(&schedule.when);

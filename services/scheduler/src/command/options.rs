@@ -4,6 +4,7 @@ use crate::schedule::{HttpTarget, MessageTarget, RunTarget, Schedule};
 use clap::Args;
 use serde::de::DeserializeOwned;
 use service_cli::arguments::{parse_duration, to_millis};
+use service_cli::{Failure, confirm_loss};
 use std::time::Duration;
 
 #[derive(Debug, Args)]
@@ -23,9 +24,12 @@ pub(super) struct RunPolicyArgs {
     /// Report failed runs on this topic
     #[arg(long, value_name = "TOPIC", conflicts_with = "failure_url")]
     failure_topic: Option<String>,
-    /// How many finished runs the history keeps
-    #[arg(long, value_name = "COUNT", default_value_t = 20)]
-    keep: u32,
+    /// How many finished runs the history keeps [default for a new schedule: 20]
+    #[arg(long, value_name = "COUNT")]
+    keep: Option<u32>,
+    /// Do not ask before a lower --keep deletes runs
+    #[arg(long)]
+    yes: bool,
 }
 
 impl RunPolicyArgs {
@@ -45,8 +49,21 @@ impl RunPolicyArgs {
             time_max_ms: self.time_limit.map(to_millis),
             deadline_ms: self.deadline.map(to_millis),
             on_failure,
-            keep: self.keep,
+            keep: self.keep.unwrap_or(schedule.keep),
             ..schedule
+        }
+    }
+
+    /// How many runs a schedule keeps that replaces `old`: as many, unless --keep names another count.
+    pub(super) fn keep_after(&self, old: &Schedule) -> u32 {
+        self.keep.unwrap_or(old.keep)
+    }
+
+    /// Asks if that deletes runs of the schedule `name`.
+    pub(super) async fn confirm_keep(&self, name: &str, old: &Schedule) -> Result<(), Failure> {
+        match old.describe_history_loss(name, self.keep_after(old)) {
+            Some(loss) if !self.yes => confirm_loss(&loss, "").await,
+            _ => Ok(()),
         }
     }
 }

@@ -65,7 +65,7 @@ impl TopicJobs {
         self.produce_words(&words, 0..10).await;
         fixture.call("DELETE /v1/topics/replaced", "").await;
         self.produce_words(&self.create("replaced", 1).await, 0..5).await;
-        fixture.call("PATCH /v1/topics/expiring", r#"{"config": {"retention.ms": "1"}}"#).await;
+        fixture.call("PATCH /v1/topics/expiring?confirm=true", r#"{"config": {"retention.ms": "1"}}"#).await;
         self.produce_words(&expiring, 0..1).await;
         until_some("retention has removed the input", async || {
             (self.0.describe_topic("expiring").await.ok()?.partitions[0].start_offset >= 5).then_some(())

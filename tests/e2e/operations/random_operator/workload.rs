@@ -87,7 +87,7 @@ impl Workload {
         for topic in &self.topics {
             let retention_ms = if topic.keeps_records { "-1" } else { "1" };
             api.retry(
-                &format!("PATCH /v1/topics/{}", topic.name),
+                &format!("PATCH /v1/topics/{}?confirm=true", topic.name),
                 json!({"config": {"retention.ms": retention_ms}}),
             )
             .await;

@@ -152,7 +152,8 @@ async fn compact(cluster: &Cluster, recorder: &mut Recorder) -> (Vec<Point>, Vec
     let recorded = recorder.list_points(&copy).await;
     // Two of any three points within this time share a period, however slow the machine is.
     let period_ms = recorded[2].taken_ms - recorded[0].taken_ms + 1_000;
-    let flags = format!("--keep all:3s,{period_ms}ms:1d --passphrase-file {}", recorder.passphrase_file);
+    let flags =
+        format!("--keep all:3s,{period_ms}ms:1d --yes --passphrase-file {}", recorder.passphrase_file);
     cluster.flotilla(0, &format!("restore-point record {destination} --every 1s --count 2 {flags}")).await;
     let compacted = recorder.list_points(destination).await;
     assert!(compacted.len() < recorded.len() + 2, "no point was thinned out");

@@ -46,16 +46,17 @@ pub(super) struct CreateTokenRequest {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "TokenEdit")]
 pub(super) struct EditTokenRequest {
-    /// Replaces all rights, together with `keys` and `services`.
+    /// The new role. Without `keys` and `services`, the token keeps its limits if the role can have any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("enum" = ["read", "write", "admin", "backup", "send", "append"]), with = "String")]
     role: Option<AssignableTokenRole>,
-    /// The keys that the role covers. Without keys and services, it covers everything.
-    #[serde(default)]
-    keys: Vec<String>,
+    /// The keys that the role covers. Either list replaces both limits; without any entry, the role covers everything.
+    keys: Option<Vec<String>>,
     /// The services that the role covers.
+    services: Option<Vec<String>>,
+    /// With a role: removes the token's limits to keys and services.
     #[serde(default)]
-    services: Vec<String>,
+    unlimited: bool,
     /// Replaces all rights.
     #[serde(default)]
     scopes: Vec<String>,
@@ -72,22 +73,34 @@ impl EditTokenRequest {
     pub(super) fn format_flags(&self) -> String {
         let mut flags = self.role.map_or_else(String::new, |role| format!(" --role {role}"));
         for (flag, values) in [
-            ("keys", &self.keys),
-            ("service", &self.services),
+            ("keys", self.keys.as_deref().unwrap_or_default()),
+            ("service", self.services.as_deref().unwrap_or_default()),
             ("scope", &self.scopes),
             ("remove-scope", &self.remove_scopes),
             ("add-scope", &self.add_scopes),
         ] {
             flags.extend(values.iter().map(|value| format!(" --{flag} {value}")));
         }
+        if self.unlimited {
+            flags.push_str(" --unlimited");
+        }
         flags
     }
 
     /// The rights that this edit makes of the `current` ones.
     pub(super) fn apply(&self, current: TokenRights) -> Result<TokenRights, String> {
-        let Self { role, keys, services, scopes, add_scopes, remove_scopes } = self;
+        let Self { role, keys, services, unlimited, scopes, add_scopes, remove_scopes } = self;
+        let names_limits = *unlimited || keys.is_some() || services.is_some();
+        let keys = keys.as_deref().unwrap_or_default();
+        let services = services.as_deref().unwrap_or_default();
+        if *unlimited && (role.is_none() || keys.len() + services.len() > 0) {
+            return Err("an unlimited token needs a role, and has no keys or services".to_owned());
+        }
         if add_scopes.is_empty() && remove_scopes.is_empty() {
-            return parse_rights(*role, keys, services, scopes);
+            return match *role {
+                Some(role) if !names_limits && scopes.is_empty() => change_role(&current, role),
+                role => parse_rights(role, keys, services, scopes),
+            };
         }
         if role.is_some() || keys.len() + services.len() + scopes.len() > 0 {
             return Err("an edit either replaces all rights, or adds and removes scopes".to_owned());
@@ -108,6 +121,16 @@ impl EditTokenRequest {
         scopes.extend(parse_scopes(add_scopes)?);
         TokenRights::scoped(scopes)
     }
+}
+
+/// Keeps the keys and services to which the token is limited. Scopes are roles themselves, so the new role replaces them.
+fn change_role(current: &TokenRights, role: AssignableTokenRole) -> Result<TokenRights, String> {
+    let takes_limits = |role| !matches!(role, AssignableTokenRole::Admin | AssignableTokenRole::Backup);
+    if !current.scopes().is_empty() || !takes_limits(role) || !takes_limits(current.grant().token_role()) {
+        return parse_rights(Some(role), &[], &[], &[]);
+    }
+    let Grant { keys, services, .. } = current.grant().limits();
+    Ok(Grant::new(role, keys, services)?.into())
 }
 
 pub(super) fn parse_rights(
@@ -135,7 +158,7 @@ fn parse_scopes(scopes: &[String]) -> Result<Vec<ServiceScope>, String> {
     scopes.iter().map(|scope| scope.parse()).collect()
 }
 
-/// Existing credentials that stand for a token's new secret. Only ZooKeeper's outlast a rotation.
+/// Existing credentials that stand for a token. In a rotation, each replaces the earlier ones of its kind, and the others stay.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ChosenLogins {
@@ -153,7 +176,13 @@ pub(super) struct ChosenLogins {
     zookeeper_networks: Vec<String>,
     /// In a rotation: the earlier ZooKeeper logins end with the old secret.
     #[serde(default)]
-    pub(super) drop_zookeeper: bool,
+    drop_zookeeper: bool,
+    /// In a rotation: the earlier chosen S3 key ends with the old secret.
+    #[serde(default)]
+    drop_s3: bool,
+    /// In a rotation: the earlier Kafka login ends with the old secret.
+    #[serde(default)]
+    drop_kafka: bool,
 }
 
 /// An id and its secret.
@@ -178,6 +207,20 @@ impl ChosenLogins {
             b"" | b"null" => Ok(Self::default()),
             text => Ok(json::parse_json_body("body", text)?),
         }
+    }
+
+    /// The services whose earlier logins a rotation ends.
+    pub(super) fn dropped_services(&self) -> Vec<&'static str> {
+        let flags = [
+            (LoginProtocol::S3, self.drop_s3),
+            (LoginProtocol::Kafka, self.drop_kafka),
+            (LoginProtocol::ZooKeeper, self.drop_zookeeper),
+        ];
+        flags
+            .into_iter()
+            .filter(|(_, is_dropped)| *is_dropped)
+            .map(|(protocol, _)| protocol.service())
+            .collect()
     }
 
     /// Checks and seals the logins. The audit entry says only for which protocols there are some.

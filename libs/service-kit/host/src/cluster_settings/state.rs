@@ -70,6 +70,22 @@ impl ClusterSettingState {
         self.restored_value.map(extent) > known.map(extent)
     }
 
+    /// What is deleted if the value becomes `new`.
+    pub(super) fn describe_loss(&self, new: u64) -> Option<String> {
+        (extent(new) < extent(self.value)).then(|| {
+            let old = Self::format_value(self.value);
+            format!(
+                "this lowers {} from {old} to {new}, and deletes the data beyond that within seconds",
+                self.name
+            )
+        })
+    }
+
+    /// The lowest value that unsetting can lead to. An unknown node keeps everything only until it reports.
+    pub(super) fn value_once_unset(&self, default: u64) -> u64 {
+        longest(self.nodes.iter().map(|node| node.value)).unwrap_or(default)
+    }
+
     /// The nodes' values, as `30 on n1, n2; 7 on n3`: the longest first.
     pub fn describe_nodes(&self) -> String {
         let mut nodes = self.nodes.clone();
@@ -141,6 +157,19 @@ mod tests {
         }
         let state = decide(None, None, &[has(7), has(90), UNKNOWN, has(7)]);
         assert_eq!(state.describe_nodes(), "90 on n2; 7 on n1, n4; unknown on n3");
+    }
+
+    /// A change loses data if it ends below the value that holds, wherever that comes from.
+    #[test]
+    fn a_lower_value_is_a_loss() {
+        let restored = decide(Some(7), Some(90), &[has(30), UNKNOWN]);
+        assert!(restored.describe_loss(89).unwrap().contains("days from 90 to 89"));
+        assert_eq!(restored.describe_loss(90), None);
+        assert_eq!(restored.describe_loss(UNLIMITED), None);
+        assert_eq!(restored.value_once_unset(15), 30);
+        assert!(
+            decide(None, None, &[has(7), UNKNOWN]).describe_loss(999).unwrap().contains("from unlimited")
+        );
     }
 
     /// A restored value only prolongs, and is still needed while only an unknown node keeps as much.

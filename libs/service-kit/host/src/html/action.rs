@@ -12,8 +12,9 @@ use serde_json::Value;
 use service_cli::escape::shell_quote;
 use std::collections::BTreeMap;
 
-/// An action on a console page. Its dialog shows the fields, the equal command and, after a failure, the API's reason. After a
-/// success the page's [live regions](super::live_region) are updated; a page without any is loaded again.
+/// An action on a console page. Its dialog shows the fields, the equal command and, after a failure, the API's reason. If
+/// the route asks to confirm a loss, the dialog shows that and offers to accept it. After a success the page's
+/// [live regions](super::live_region) are updated; a page without any is loaded again.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct ActionForm {

@@ -58,8 +58,13 @@ impl TokenRightsFormFields {
             self.services.iter().map(String::as_str).chain(known_services.iter().copied()).collect_set();
         let choices =
             names.into_iter().map(|name| (name.to_owned(), self.services.iter().any(|own| own == name)));
-        let services = FormField::choices("services", "Services", choices.collect())
-            .hint("Without keys and services, the token reaches everything.");
+        let services = FormField::choices("services", "Services", choices.collect()).hint(
+            if self.keys.is_empty() && self.services.is_empty() {
+                "Without keys and services, the token reaches everything."
+            } else {
+                "Without keys and services, the token keeps its limits."
+            },
+        );
         let keys = FormField::text("keys", "Keys")
             .value(self.keys.join(", "))
             .hint("Comma-separated: SPACE, SPACE/PREFIX, files/BUCKET/, topics/PREFIX or *.");
@@ -118,7 +123,9 @@ pub(super) fn edit_token(
             own_token_note(is_own)
         ))
         .command(["flotilla", "token", "edit", name]);
-    html! { (rights.add_to(action, services)) }
+    let unlimited = FormField::checkbox("unlimited", "Remove its limits")
+        .hint("It then reaches everything. Clear its keys and services too.");
+    html! { (rights.add_to(action, services).field(unlimited.only_with("role").in_json("/unlimited").flag("--unlimited"))) }
 }
 
 pub(super) fn rotate_and_revoke(name: &str, is_own: bool, rights: &TokenRightsFormFields) -> Markup {
@@ -130,7 +137,7 @@ pub(super) fn rotate_and_revoke(name: &str, is_own: bool, rights: &TokenRightsFo
     let (path, own) = (format!("/v1/tokens/{}", url_encode(name)), own_token_note(is_own));
     let overlap = FormField::text("keep", "Keep the old secret for")
         .value("1h")
-        .hint("0 ends it at once. Its S3 key ends with it.");
+        .hint("0 ends it at once. An S3 key that was issued with it ends too; chosen logins stay.");
     let rotate = ActionForm::new("Rotate", "POST", format!("{path}/rotate"))
         .title(format!("Rotate the token {name}"))
         .description(format!("The new secret is shown only once.{own}{advice}"))
@@ -138,7 +145,11 @@ pub(super) fn rotate_and_revoke(name: &str, is_own: bool, rights: &TokenRightsFo
         .field(overlap.duration_ms().in_query().flag("--keep"))
         .field(s3_field());
     let drop_logins = FormField::checkbox("drop", "End its earlier ZooKeeper logins");
+    let drop_s3 = FormField::checkbox("drop-s3", "End its chosen S3 key");
+    let drop_kafka = FormField::checkbox("drop-kafka", "End its chosen Kafka login");
     let rotate = add_zookeeper_logins(rotate, "")
+        .field(drop_s3.in_json("/drop_s3").flag("--drop-s3-key"))
+        .field(drop_kafka.in_json("/drop_kafka").flag("--drop-kafka-login"))
         .field(drop_logins.in_json("/drop_zookeeper").flag("--drop-zookeeper-logins"));
     let revoke = ActionForm::new("Revoke", "DELETE", path)
         .title(format!("Revoke the token {name}"))
