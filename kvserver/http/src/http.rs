@@ -35,6 +35,7 @@ mod guard;
 pub(crate) mod json;
 pub(crate) mod keep_alive;
 mod origin;
+mod pending_receipts;
 mod pipeline;
 pub(crate) mod problem;
 mod rate_limit;

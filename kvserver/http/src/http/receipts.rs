@@ -14,7 +14,9 @@
 use crate::cut_off::QuorumNeed;
 use crate::http::body_digest::{BodyDigest, BodyHasher};
 use crate::http::context::RequestContext;
+use crate::http::pending_receipts::ReceiptSwap;
 use crate::http::response_body::ResponseBody;
+use crate::http::state::HttpServerState;
 use crate::http::stored_response::{RequestState, StoredResponse};
 use crate::service::{ReceiptApi, ReceiptCall, RetryKey, reply_not_kept_error};
 use bytes::Bytes;
@@ -31,8 +33,8 @@ use tokio::time::{Instant, sleep};
 /// How often a retry looks whether a running attempt has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a response waits for its receipt to be stored, which covers an election.
-const STORE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a retry waits at an old claim. After an outage, the claim's node needs a moment to store the result that it has kept.
+const OLD_CLAIM_WAIT: Duration = Duration::from_secs(3);
 
 type Response = hyper::Response<ResponseBody>;
 
@@ -45,6 +47,7 @@ pub(super) enum ReceiptAdmission<'a> {
 
 /// The right of one attempt to run the handler.
 pub(super) struct ReceiptClaim<'a> {
+    server: &'a HttpServerState,
     store: &'a dyn ReceiptApi,
     call: ReceiptCall,
     /// The encoded [`RequestState::Running`].
@@ -70,7 +73,9 @@ impl<'a> RequestContext<'a> {
             attempt: raftstore::random().next_u64(),
             since_ms: now_ms,
         });
+        let mut old_claim_deadline = None;
         let claim = ReceiptClaim {
+            server,
             store,
             call,
             running,
@@ -108,6 +113,13 @@ impl<'a> RequestContext<'a> {
                         let why = "an earlier attempt of this request has not ended yet";
                         return Err(Error::unknown(Code::Unavailable, why).into());
                     }
+                    sleep(POLL_INTERVAL).await;
+                }
+                RequestState::Running { .. }
+                    if Instant::now() + 2 * POLL_INTERVAL
+                        < *old_claim_deadline
+                            .get_or_insert(call.deadline.min(Instant::now() + OLD_CLAIM_WAIT)) =>
+                {
                     sleep(POLL_INTERVAL).await;
                 }
                 RequestState::Running { .. } | RequestState::InDoubt => {
@@ -173,7 +185,7 @@ impl ReceiptClaim<'_> {
             (Some(FailureOutcome::None), result) => (None, result),
             (_, result) => (Some(proto::encode(&RequestState::InDoubt)), result),
         };
-        self.replace(next.as_deref()).await;
+        self.replace(next).await;
         result
     }
 
@@ -186,11 +198,9 @@ impl ReceiptClaim<'_> {
         acquired.map_err(|error| Error { outcome: FailureOutcome::None, ..error })
     }
 
-    async fn replace(&self, next: Option<&[u8]>) {
-        let call = ReceiptCall { deadline: Instant::now() + STORE_TIMEOUT, ..self.call };
-        if let Err(error) = self.store.swap_receipt(call, Some(&self.running), next).await {
-            tracing::warn!(%error, "cannot store the result of a request; its retries will report an unknown outcome");
-        }
+    async fn replace(&self, result: Option<Vec<u8>>) {
+        let swap = ReceiptSwap { call: self.call, claim: self.running.clone(), result };
+        self.server.pending_receipts.store(&self.server.service, swap).await;
     }
 
     /// The state that keeps a response, unless that is a stream or too large, and the response again.

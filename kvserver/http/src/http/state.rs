@@ -6,6 +6,7 @@ use crate::http::body::BodyLimits;
 use crate::http::body_memory::BodyMemory;
 use crate::http::config::Config;
 use crate::http::guard::OriginChecker;
+use crate::http::pending_receipts::PendingReceipts;
 use crate::http::stalled_replies::StalledReplyMemory;
 use crate::http::suspension::SuspensionDetector;
 use crate::http::target::QueryParams;
@@ -72,6 +73,7 @@ pub(crate) struct HttpServerState {
     pub(crate) streams: Arc<StreamQuota>,
     pub(crate) memory: RequestMemory,
     pub(crate) refusals: RefusalLog,
+    pub(super) pending_receipts: PendingReceipts,
 }
 
 impl HttpServerState {
@@ -120,6 +122,7 @@ impl HttpServerState {
                 &refusals,
                 "raise http.connections_max",
             ),
+            pending_receipts: PendingReceipts::new(),
             memory,
             refusals,
             config,

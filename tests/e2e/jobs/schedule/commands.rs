@@ -242,3 +242,21 @@ async fn concurrent_changes_keep_chains_whole() {
         assert_eq!(statuses, [204, 400], "round {round}");
     }
 }
+
+/// A schedule that is created again keeps as many runs as before, and fewer only with confirmation.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replaced_schedule_keeps_its_history() {
+    let user = User::start().await;
+    let api = user.site.cluster.api(1);
+    let stored = async || api.call("GET /v1/schedule/ticks", "").await.json()["schedule"].take();
+    user.check("create ticks --every 24h --topic ticks --keep 100", 0, &[]).await;
+    user.check("create ticks --every 12h --topic ticks", 0, &["was changed"]).await;
+    user.check("create ticks --every 12h --topic ticks --keep 5", 2, &["latest 5 runs", "--yes"]).await;
+    let mut shorter = stored().await;
+    assert_eq!(shorter["keep"], 100);
+    shorter["keep"] = json!(50);
+    api.send("PUT /v1/schedule/ticks", shorter.clone()).await.expect(409);
+    api.send("PUT /v1/schedule/ticks?confirm=true", shorter).await.expect(204);
+    user.check("create ticks --every 12h --topic ticks --keep 5 --yes", 0, &[]).await;
+    assert_eq!(stored().await["keep"], 5);
+}

@@ -14,7 +14,7 @@ use simulated_http::{Http, Message};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use test_support::eventually;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// Shards 0 and 1 are in the first group, 2 and 3 in the second.
 async fn start(sync_delay: Duration) -> Cluster {
@@ -140,6 +140,34 @@ async fn an_interrupted_request_is_not_repeated() {
         assert_eq!(reply.0, status, "{reply:?}");
     }
     assert!(!versions(&client, "a/").await.is_empty());
+}
+
+/// An outage of the receipt's group begins at each step of a request in turn, and outlasts the claim. If the node knew the first
+/// attempt's result, the retry afterwards succeeds.
+#[tokio::test(start_paused = true)]
+async fn a_known_result_outlasts_an_outage_of_its_receipt() {
+    let cluster = start(Duration::from_millis(20)).await;
+    let mut unstored = 0;
+    for step in 0..6 {
+        let name = format!("s{step}");
+        let request = keyed(&name, "POST /v1/spaces", &json!({"name": name}).to_string());
+        let outage = async {
+            sleep(Duration::from_millis(10 + 15 * step)).await;
+            cluster.freeze(2);
+            cluster.freeze(3);
+        };
+        let began = Instant::now();
+        let ((status, _, body), ()) = tokio::join!(send(&cluster, 1, &request), outage);
+        let is_known = status == 200 || serde_json::from_slice::<Value>(&body).unwrap()["outcome"] == "none";
+        unstored += usize::from(is_known && began.elapsed() >= Duration::from_secs(10));
+        sleep(Duration::from_secs(125)).await;
+        cluster.heal();
+        let answered = async || Some(send(&cluster, 2, &request).await).filter(|reply| reply.0 < 500);
+        let retried = eventually("the cluster answers", answered).await;
+        assert!(retried.0 == 200 || !is_known, "step {step}: after {status}, {retried:?}");
+        sleep(Duration::from_secs(20)).await;
+    }
+    assert!(unstored > 0, "no outage has begun between a claim and its result");
 }
 
 /// Breaks the connection of each stamped request's first attempt.
