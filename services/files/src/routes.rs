@@ -150,6 +150,7 @@ fn with_file_routes(routes: Routes) -> Routes {
         .admit_add_only()
         .extend_route_doc(|_| put)
         .long_running()
+        .needs_whole_body()
         .get(FILE, Read, file::get)
         .extend_route_doc(|_| get)
         .route(&format!("DELETE {FILE}"), Write, file::delete, "delete", "Delete a file")

@@ -176,7 +176,8 @@ async fn a_cut_off_node_sends_its_clients_away() {
         }
     }
     assert!(!lines.until_closed(&[]).await.ends_with(LAST_CHUNK), "a part must not pass for the whole topic");
-    publish.until("cut off").await.until(r#""outcome":"unknown""#).await;
+    // Its body is unfinished, so its handler has not begun.
+    publish.until("cut off").await.until(r#""outcome":"none""#).await;
     consul_put.until("may have taken effect").await;
     query.until_closed(&[" 500 ", "No cluster leader"]).await;
     stale_query.until_closed(&[" 200 ", "x-consul-knownleader: false", "copy"]).await;

@@ -57,6 +57,8 @@ pub(crate) struct RouteHandlerSettings {
     /// Replaces the handler's 200.
     pub(crate) status: StatusCode,
     pub(crate) ends_when_cut_off: bool,
+    /// Whether the handler has no effect before it has read all of the body.
+    pub(crate) needs_whole_body: bool,
     /// By default those of the handler's extractor.
     pub(crate) formats: Option<BodyFormats>,
     pub(crate) retries_with_503: bool,
@@ -171,7 +173,7 @@ async fn run_handler(
     let handler = |request| AuditPrincipal::run_as_principal(principal, mounted.call(request, next));
     let response = catch_panic(async {
         match adapter.ends_when_cut_off {
-            true => host.cut_off_signal().run_route(request, handler).await,
+            true => host.cut_off_signal().run_route(request, adapter.needs_whole_body, handler).await,
             false => Ok(handler(request).await),
         }
     });

@@ -8,8 +8,10 @@
 //! | route | A request that waits fails with 503, and a response that waits breaks off. Writes and upgrades are refused. |
 //! | UDP listener, task, site, console page | Nothing changes. |
 //!
-//! A handler that is dropped may have sent writes, so its client must never be told that the request had no effect.
+//! A handler that is dropped may have sent writes, so its client must never be told that the request had no effect. The exception is
+//! a handler that acts only on a whole body, and has not received that.
 
+use crate::body_completion::BodyCompletion;
 use crate::status::{PartState, PartStatusTracker};
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::Request;
@@ -86,7 +88,8 @@ impl CutOffSignal {
     /// memory, and needs no cluster.
     pub(crate) async fn run_route<F: Future<Output = Response>>(
         &self,
-        request: Request,
+        mut request: Request,
+        needs_whole_body: bool,
         handler: impl FnOnce(Request) -> F,
     ) -> Result<Response, Error> {
         let error = |outcome| Error { code: Code::Unavailable, outcome, message: REASON.to_owned() };
@@ -94,9 +97,13 @@ impl CutOffSignal {
         if self.is_cut_off() && (!is_read || request.headers().contains_key(UPGRADE)) {
             return Err(error(FailureOutcome::None));
         }
+        let body = if needs_whole_body && !is_read { BodyCompletion::track(&mut request) } else { None };
         let interrupted = || match (is_read, wants_events) {
             (true, true) => Ok(broken_event_stream()),
             (true, false) => Err(error(FailureOutcome::None)),
+            (false, _) if body.as_ref().is_some_and(|body| !body.is_complete()) => {
+                Err(error(FailureOutcome::None))
+            }
             (false, _) => Err(error(FailureOutcome::Unknown)),
         };
         let mut cut_off = self.wait_until(true);

@@ -49,6 +49,7 @@ mod automation_pauses;
 mod automation_routes;
 #[doc(hidden)]
 pub mod backup_reader;
+mod body_completion;
 mod bounded_cache;
 mod boxed_handler;
 mod buffered_body;

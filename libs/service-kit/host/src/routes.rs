@@ -141,6 +141,7 @@ impl Routes {
             body_bytes_max: BODY_BYTES_MAX,
             status: StatusCode::OK,
             ends_when_cut_off: true,
+            needs_whole_body: input.buffered.is_some(),
             formats: None,
             retries_with_503: false,
             counts_stream_frames: false,
@@ -214,6 +215,13 @@ impl Routes {
     #[must_use]
     pub fn long_running(self) -> Self {
         self.body_bytes_max(usize::MAX).update_last_route(|route| route.is_long_running = true)
+    }
+
+    /// Promises that the last route's handler, which streams its body, has no effect before it has read all of that. If the node is
+    /// [cut off](Host::cut_off) sooner, the client learns that it may retry.
+    #[must_use]
+    pub fn needs_whole_body(self) -> Self {
+        self.update_last_route(|route| route.adapter.needs_whole_body = true)
     }
 
     /// Marks the last route as one whose requests wait for an event. Metrics count them, but record no latency.
