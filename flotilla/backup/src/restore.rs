@@ -22,6 +22,7 @@ mod plan;
 mod point;
 mod puts;
 mod rate_limits;
+mod receipts;
 mod revisions;
 mod selection;
 mod sequences;
@@ -48,6 +49,7 @@ use futures_util::TryFutureExt;
 use futures_util::future::LocalBoxFuture;
 use kvserver::RecoveryKey;
 use plan::PlannedRestore;
+use receipts::void_receipts;
 use service_host::PauseReason;
 use shortage::{add_shortage_advice, retry_while_full};
 use std::collections::BTreeSet;
@@ -121,6 +123,7 @@ impl Restore {
         let pauses = PauseClient::connect(&active.fenced, PauseReason::Restore, options.paused).await?;
         pauses.pause(&intent.paused, &BTreeSet::new()).await?;
         plan.revisions.raise(&plan.chain[0], plan.context, &active.client).await?;
+        void_receipts(plan.context).await?;
 
         // The load comes first, because it brings the retention that other data relies on.
         let mut loaded = None;
@@ -131,6 +134,7 @@ impl Restore {
         if let Some(parts) = plan.parts {
             comparison = Some(Box::pin(parts.apply(active)).await?);
         }
+        void_receipts(plan.context).await?;
 
         let held = pauses.report_held().await?;
         if intent.paused.contains(TOKENS.name) && !held.contains(TOKENS.name) {

@@ -39,8 +39,8 @@ mod placement;
 mod prefix_deletion;
 mod rate_limits;
 mod replicas;
+mod restore;
 mod restore_points;
-mod revisions;
 mod sequences;
 mod shards;
 mod spaces;
@@ -89,7 +89,7 @@ pub(crate) fn routes() -> Vec<Route> {
         restore_points::routes(),
         identity::routes(),
         founding::routes(),
-        revisions::routes(),
+        restore::routes(),
         tokens::routes(),
         status::routes(),
         health::routes(),

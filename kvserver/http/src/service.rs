@@ -348,6 +348,15 @@ pub trait NodeApi: Send + Sync + 'static {
         Box::pin(async { Err(Error::new(Code::Unavailable, "this node raises no revisions")) })
     }
 
+    /// Makes the retries of all requests that were answered under an idempotency key fail; idempotent. The caller checks that the
+    /// cluster is at [`FormatLevel::VOIDED_RECEIPTS`].
+    ///
+    /// # Errors
+    /// If a shard does not answer; the receipts of others may have been voided.
+    fn void_receipts(&self, _deadline: Instant) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async { Err(Error::new(Code::Unavailable, "this node voids no receipts")) })
+    }
+
     /// The format level that all nodes can read, as far as this node knows.
     fn level(&self) -> FormatLevel {
         FormatLevel::LATEST

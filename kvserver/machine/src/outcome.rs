@@ -39,6 +39,8 @@ pub(super) enum WriteOutcome {
     Counted { value: i64, version: Version, revision: Revision },
     /// One of those did not.
     Declined(DeclineReason),
+    /// A named request has ended, but a restore may have undone it since.
+    Voided,
 }
 
 impl WriteOutcome {
@@ -72,6 +74,11 @@ impl WriteOutcome {
             Self::Receipt { .. } => {
                 Err(Error::unknown(Code::IdempotencyKeyReused, "another attempt of this request came first"))
             }
+            Self::Voided => Err(Error::unknown(
+                Code::SessionExpired,
+                "a restore may have undone the first attempt of this request: read to find out, and use a new \
+                 idempotency key to send it again",
+            )),
             Self::NotAWrite => Err(Error::new(Code::BadRequest, "a read does not belong in the log")),
         }
     }
@@ -87,6 +94,7 @@ impl WriteOutcome {
                 | Self::Receipt { .. }
                 | Self::Counted { .. }
                 | Self::Declined(_)
+                | Self::Voided
         )
     }
 

@@ -10,12 +10,12 @@
 use super::bounds::{
     EVICTED_PER_COMMAND_MAX, RECEIPT_BYTES_MAX, SESSION_RECEIPT_BYTES_MAX, SMALL_RECEIPT_BYTES_MAX,
 };
-use super::copy::CopyPositionInShard;
 use super::exactly_once::{
     SessionEvictionScope, check_idempotency_key, touch_session, validate_session_stamp,
 };
 use super::outcome::WriteOutcome;
 use super::session::ClientSession;
+use super::session_writes::replace_shard_outcome;
 use super::shard::Shard;
 use super::state::KvMachine;
 use operations::{OperationResult, ReceiptChange, ReceiptQuery, Reply};
@@ -97,16 +97,7 @@ impl KvMachine {
         outcome: Option<WriteOutcome>,
         body: &[u8],
     ) {
-        self.update_shard(id, |shard, copies| {
-            shard.hash_changing_session(stamp.client);
-            let session = shard.sessions.get_mut(&stamp.client).expect("an active session is not evicted");
-            shard.usage.answers -= session.cached_reply_count();
-            shard.receipt_bytes -= session.receipt_bytes();
-            session.replace_outcome(stamp.sequence, outcome, body);
-            shard.usage.answers += session.cached_reply_count();
-            shard.receipt_bytes += session.receipt_bytes();
-            copies.record_change(id, &CopyPositionInShard::Session(stamp.client), true, true);
-        });
+        self.update_shard(id, |shard, copies| replace_shard_outcome(id, shard, stamp, outcome, body, copies));
     }
 
     fn find_session(&self, id: ShardId, stamp: &SessionStamp) -> Option<&ClientSession> {

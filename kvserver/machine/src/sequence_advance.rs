@@ -1,8 +1,8 @@
 //! What a transaction's [`SequenceAdvance`] stands for.
 //!
-//! The parts of a transaction are released and cannot grow, so the gate and a revision floor are encoded as advances from 0 of the
-//! sequence of [`SpaceId::SYSTEM`]. No caller can name that sequence and no shard stores it, so both are locked like any advance, and
-//! always pass its check.
+//! The parts of a transaction are released and cannot grow, so the gate, a revision floor and the voiding of receipts are encoded as
+//! advances from 0 of sequences of [`SpaceId::SYSTEM`]. No caller can name those sequences and no shard stores them, so all are locked
+//! like any advance, and always pass its check.
 
 use proto::{Revision, SequenceAdvance, SpaceId};
 
@@ -20,7 +20,12 @@ pub fn scaled_floor_advance(floor: Revision) -> SequenceAdvance<'static> {
     SequenceAdvance { prefix: SCALED_FLOOR_PREFIX, ..floor_advance(floor) }
 }
 
+/// Voids the shard's replies to named requests, from [`proto::FormatLevel::VOIDED_RECEIPTS`] on.
+pub const VOID_RECEIPTS_ADVANCE: SequenceAdvance<'static> =
+    SequenceAdvance { prefix: VOID_RECEIPTS_PREFIX, ..GATE_ADVANCE };
+
 const SCALED_FLOOR_PREFIX: &[u8] = b"t";
+const VOID_RECEIPTS_PREFIX: &[u8] = b"r";
 
 /// What an advance changes when it commits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +36,8 @@ pub(super) enum SequenceAdvanceTarget {
     RevisionFloor(Revision),
     /// That, and the floor of its trees.
     ScaledRevisionFloor(Revision),
+    /// The replies to named requests; see [`VOID_RECEIPTS_ADVANCE`].
+    Receipts,
     /// Nothing; see [`GATE_ADVANCE`].
     Gate,
 }
@@ -38,6 +45,7 @@ pub(super) enum SequenceAdvanceTarget {
 impl SequenceAdvanceTarget {
     pub(super) fn decode(advance: &SequenceAdvance<'_>) -> Self {
         match (advance.space, advance.next) {
+            (SpaceId::SYSTEM, 0) if advance.prefix == VOID_RECEIPTS_PREFIX => Self::Receipts,
             (SpaceId::SYSTEM, 0) => Self::Gate,
             (SpaceId::SYSTEM, floor) if advance.prefix == SCALED_FLOOR_PREFIX => {
                 Self::ScaledRevisionFloor(Revision(floor))

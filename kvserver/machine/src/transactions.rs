@@ -22,6 +22,7 @@ use super::records::{
 };
 use super::revision_floor::raise_shard_revision;
 use super::sequence_advance::SequenceAdvanceTarget;
+use super::session_writes::void_named_receipts;
 use super::shard::Shard;
 use super::state::KvMachine;
 use super::system_writes::set_system_record;
@@ -459,6 +460,7 @@ fn apply_transaction_part(
             SequenceAdvanceTarget::ScaledRevisionFloor(floor) => {
                 raise_with_tree_floor(id, shard, floor, (now_ms, copies))
             }
+            SequenceAdvanceTarget::Receipts => void_named_receipts(id, shard, copies),
             SequenceAdvanceTarget::Gate => {}
         }
     }

@@ -442,6 +442,10 @@ impl NodeApi for NodeService {
         identity
     }
 
+    fn void_receipts(&self, deadline: Instant) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(self.coordinator.void_receipts(deadline))
+    }
+
     fn raise_revisions(&self, floor: Revision, deadline: Instant) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(self.coordinator.raise_revisions(floor, deadline))
     }

@@ -64,6 +64,10 @@ impl SessionStampSource {
         }
     }
 
+    fn is_named(&self) -> bool {
+        matches!(self, Self::Keyed(stamp) if stamp.client.is_named())
+    }
+
     /// Records that the machine has answered, and so knows the session.
     fn mark_session_confirmed(&self) {
         if let Self::Own(_, ticket) = self {
@@ -357,7 +361,10 @@ impl<'a> StampedBatchRetryDriver<'a> {
                 open.stamped.mark_session_confirmed();
                 RetryDecision::Final(error)
             }
-            Code::SessionExpired if !is_read => self.replace_expired_session(open),
+            // Any stamp opens a named session, so there the error says that a restore has voided the reply.
+            Code::SessionExpired if !is_read && !open.stamped.is_named() => {
+                self.replace_expired_session(open)
+            }
             _ => {
                 open.unknown |= !is_read && error.outcome == FailureOutcome::Unknown;
                 // That the last attempt had no effect says nothing about earlier ones.

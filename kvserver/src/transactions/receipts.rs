@@ -19,6 +19,10 @@ impl TransactionCoordinator {
             Ok(Reply::Value { value, version, revision }) => {
                 Ok((version != ReceiptQuery::ABSENT).then_some(Receipt::Body(value, revision)))
             }
+            // The receipt is voided. A failed read has no effect, but the request that it was about may have had one.
+            Err(error) if error.code == Code::SessionExpired => {
+                Err(Error::unknown(error.code, error.message))
+            }
             Err(error) if !StoredReply::is_refusal(&error) => Err(error),
             answer => Ok(Some(Receipt::Outcome(answer))),
         }

@@ -1,5 +1,6 @@
 //! Restore points, and restores of parts into a running cluster.
 
+mod clients;
 mod consistency;
 mod console;
 mod files;

@@ -126,6 +126,7 @@ async fn every_status_of_every_route() {
     give_up_group(&stand, &document, &mut served).await;
     found_cluster(&stand, &document, &mut served).await;
     raise_revisions(&stand, &document, &mut served).await;
+    void_receipts(&stand, &document, &mut served).await;
     verify_group(&stand, &document, &mut served).await;
     administer(&stand, &document, &mut served).await;
     for path in [
@@ -258,6 +259,18 @@ async fn raise_revisions(stand: &Stand, document: &Value, served: &mut Served) {
     note(document, served, line, &stand.ask(line, &[GZIP], body).await);
     stand.fake.state.lock().unwrap().level = Some(proto::FormatLevel::FIRST);
     note(document, served, line, &stand.ask(line, &[json], body).await);
+    stand.fake.state.lock().unwrap().level = None;
+}
+
+/// The route that a restore calls before and after its writes, with success and every error.
+async fn void_receipts(stand: &Stand, document: &Value, served: &mut Served) {
+    let line = "POST /v1/receipts/void";
+    refuse(stand, document, served, (line, &[], b""), [Code::Unavailable]).await;
+    note(document, served, line, &stand.ask(line, &[], b"").await);
+    stand.fake.state.lock().unwrap().level = Some(proto::FormatLevel::RECEIPTS);
+    let refusal = stand.ask(line, &[], b"").await;
+    assert_eq!(refusal.status, 409);
+    note(document, served, line, &refusal);
     stand.fake.state.lock().unwrap().level = None;
 }
 

@@ -514,6 +514,10 @@ impl NodeApi for Fake {
         Box::pin(async { self.state.lock().unwrap().failure.clone().map_or(Ok(Default::default()), Err) })
     }
 
+    fn void_receipts(&self, _deadline: Instant) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async { self.state.lock().unwrap().failure.clone().map_or(Ok(()), Err) })
+    }
+
     fn raise_revisions(&self, _floor: Revision, _deadline: Instant) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async { self.state.lock().unwrap().failure.clone().map_or(Ok(()), Err) })
     }

@@ -173,3 +173,57 @@ fn replicas_evict_the_same_receipts() {
     });
     assert_eq!(first, second);
 }
+
+fn void_receipts(rig: &mut MachineHarness) {
+    let part = ShardTransactionPart { tallies: vec![VOID_RECEIPTS_ADVANCE], ..Default::default() };
+    let step = proto::encode(&TransactionStep::CommitTogether { part, others: Vec::new() });
+    rig.apply(S0, None, Operation::Transact { key: b"", adds_data: false, step: &step });
+}
+
+/// Once receipts are voided, a named request is neither acknowledged nor executed again, and its running attempt cannot store a
+/// reply. Other sessions and later requests keep theirs.
+#[test]
+fn a_voided_request_is_refused() {
+    let mut rig = harness();
+    let code = |answer: &Bytes| proto::decode::<OperationResult<'_>>(answer).unwrap().unwrap_err().code;
+    rig.apply(S0, Some(named(1, 7)), append(b"log", b"a"));
+    let unnamed = rig.apply(S0, Some(stamp(9, 1, 1)), append(b"log", b"b"));
+    assert_eq!(commit(&mut rig, &first_receipt(named(2, 7), b"running")), Ok(()));
+    void_receipts(&mut rig);
+    assert_eq!(rig.machine.receipt_bytes, 0);
+
+    assert_eq!(code(&rig.apply(S0, Some(named(1, 7)), append(b"log", b"a"))), Code::SessionExpired);
+    let key = ReceiptQuery(named(2, 7)).to_system_key(b"0");
+    let found = rig.machine.query_in(SpaceId::SYSTEM, &Operation::Get { key: &key }, 1);
+    assert_eq!(found.unwrap_err().code, Code::SessionExpired);
+    assert_eq!(commit(&mut rig, &first_receipt(named(2, 7), b"again")), TAKEN);
+    let end = ReceiptChange { stamp: named(2, 7), expected: Some(&b"running"[..]), next: Some(b"done") };
+    assert_eq!(commit(&mut rig, &step_prefix(StepReceipt::Change(end))), TAKEN);
+
+    assert_eq!(rig.apply(S0, Some(stamp(9, 1, 1)), append(b"log", b"b")), unnamed);
+    let later = rig.apply(S0, Some(named(3, 7)), append(b"log", b"c"));
+    assert_eq!(rig.apply(S0, Some(named(3, 7)), append(b"log", b"c")), later);
+    assert_eq!(rig.machine.get(S0, b"log").unwrap().version, Version(3));
+    assert_eq!(commit_count(&rig), 1);
+}
+
+/// The command and the outcome keep their bytes, and a copy has the outcome wherever it was when the receipts were voided.
+#[test]
+fn copies_have_voided_receipts() {
+    assert_eq!(proto::encode(&VOID_RECEIPTS_ADVANCE), [1, 252, 255, 255, 255, 255, 1, b'r', 0, 0]);
+    for pieces_before in 0..8 {
+        let mut rig = harness();
+        assert_eq!(commit(&mut rig, &first_receipt(named(1, 7), b"reply")), Ok(()));
+        let copy = rig.machine.copy_begin();
+        let mut loaded = KvMachine::new();
+        for _ in 0..pieces_before {
+            loaded.load(&rig.machine.copy_next(copy, 1).bytes).unwrap();
+        }
+        void_receipts(&mut rig);
+        for piece in remaining_chunks(&mut rig.machine, copy, 1) {
+            loaded.load(&piece).unwrap();
+        }
+        assert_eq!(loaded.digest(), rig.machine.digest(), "{pieces_before}");
+        assert_eq!(loaded.shards[&S0].sessions[&named(1, 7).client].encode_cached_replies(), [0, 14]);
+    }
+}

@@ -141,6 +141,12 @@ impl FormatLevel {
     /// Conditions on the keys that a restore writes to a serving tree.
     pub const TREE_RESTORE_CONDITIONS: Self = Self(6);
 
+    /// The command with which a restore voids the replies to idempotency keys, and the outcome that takes their place.
+    pub const VOIDED_RECEIPTS: Self = Self(6);
+
+    /// Commits that raise the versions of the keys that a restore writes.
+    pub const VERSION_FLOORS: Self = Self(6);
+
     /// The highest that this build reads.
     pub const LATEST: Self = Self::OWN_SPACES;
 }

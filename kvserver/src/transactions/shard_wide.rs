@@ -1,14 +1,14 @@
-//! Raises every shard to a revision floor, wherever it is served.
+//! The commands with which a restore or a give-up changes whole shards, wherever they are served.
 
 use super::coordinator::TransactionCoordinator;
 use super::{decode_transaction_status, random_transaction_id};
 use crate::service::Operation;
 use bytes::Bytes;
-use kvserver_machine::{floor_advance, scaled_floor_advance};
-use proto::{Error, FormatLevel, Revision, ShardId, ShardTransactionPart, TransactionStep};
+use kvserver_machine::{VOID_RECEIPTS_ADVANCE, floor_advance, scaled_floor_advance};
+use proto::{Error, FormatLevel, Revision, SequenceAdvance, ShardId, ShardTransactionPart, TransactionStep};
 use tokio::time::Instant;
 
-/// How many shards are raised at once.
+/// How many shards get their command at once.
 const SHARDS_PER_BATCH: usize = 256;
 
 impl TransactionCoordinator {
@@ -23,20 +23,36 @@ impl TransactionCoordinator {
         floor: Revision,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let (client, request_id) = (self.shard_client(), random_transaction_id().0);
-        let advance = match client.router.cluster_format_level() >= FormatLevel::TREE_FLOORS {
+        let advance = match self.shard_client().router.cluster_format_level() >= FormatLevel::TREE_FLOORS {
             true => scaled_floor_advance(floor),
             false => floor_advance(floor),
         };
+        self.commit_in_shards(&shards, advance, deadline).await
+    }
+
+    /// See [`NodeApi::void_receipts`](crate::NodeApi::void_receipts).
+    pub(crate) async fn void_receipts(&self, deadline: Instant) -> Result<(), Error> {
+        let shards = Vec::from_iter(0..self.shard_client().router.shards);
+        self.commit_in_shards(&shards, VOID_RECEIPTS_ADVANCE, deadline).await
+    }
+
+    async fn commit_in_shards(
+        &self,
+        shards: &[u32],
+        advance: SequenceAdvance<'static>,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let client = self.shard_client();
+        let request_id = random_transaction_id().0;
         let part = ShardTransactionPart { tallies: vec![advance], ..Default::default() };
         let step = Bytes::from(proto::encode(&TransactionStep::CommitTogether { part, others: Vec::new() }));
-        let raise = |shard: &u32| Operation::Transact {
+        let commit = |shard: &u32| Operation::Transact {
             key: client.sample_key_of_shard(ShardId(*shard)),
             adds_data: false,
             step: step.clone(),
         };
         for shards in shards.chunks(SHARDS_PER_BATCH) {
-            let batch = shards.iter().map(raise).collect();
+            let batch = shards.iter().map(commit).collect();
             for answer in client.execute_operations_with_retries(batch, deadline, request_id).await {
                 decode_transaction_status(answer)?;
             }

@@ -1,4 +1,4 @@
-//! `POST /v1/revisions`: raises the revisions of all shards, as `flotilla restore` does before it writes.
+//! The routes with which `flotilla restore` invalidates what clients hold: revisions, and the receipts of idempotency keys.
 
 use crate::api::controller;
 use crate::api::error_responses::{GROUP_ERRORS, MAP_CONFLICT};
@@ -29,6 +29,16 @@ pub(super) fn routes() -> Vec<Route> {
                 .with_responses(&[ResponseDoc::new(204, "Every shard has reached the floor."), MAP_CONFLICT])
                 .with_responses(GROUP_ERRORS),
         ),
+        Route::new(POST, "/v1/receipts/void", Cluster(Right::Admin), limited_handler(void_receipts)).with_doc(
+            RouteDoc::new("voidReceipts", "Refuse the retries of all earlier requests with an idempotency key")
+                .with_details(
+                    "Their retries fail with `session_expired`, and are not executed. It cannot be undone. Repeating \
+                     the request is safe.",
+                )
+                .with_parameters(&[TIMEOUT])
+                .with_responses(&[ResponseDoc::new(204, "Every shard has voided its receipts."), MAP_CONFLICT])
+                .with_responses(GROUP_ERRORS),
+        ),
     ]
 }
 
@@ -49,13 +59,25 @@ async fn raise_revisions(mut context: RequestContext<'_>) -> Result<Response, Pr
         let why = format!("floor must be from {REVISION_FLOOR_MIN} to {REVISION_FLOOR_MAX}: {floor}");
         return Err(Error::new(Code::BadRequest, why).into());
     }
+    require_level(&context, FormatLevel::REVISION_FLOOR)?;
+    context.server.service.raise_revisions(Revision(floor), context.deadline()?).await?;
+    Ok(response::empty_response(StatusCode::NO_CONTENT))
+}
+
+async fn void_receipts(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let deadline = context.deadline()?;
+    require_level(&context, FormatLevel::VOIDED_RECEIPTS)?;
+    context.server.service.void_receipts(deadline).await?;
+    Ok(response::empty_response(StatusCode::NO_CONTENT))
+}
+
+fn require_level(context: &RequestContext<'_>, needed: FormatLevel) -> Result<(), Problem> {
     let node = &context.server.service;
     // A node without a map does not know the level yet.
     node.cluster_map()?;
-    let (level, needed) = (node.level(), FormatLevel::REVISION_FLOOR);
+    let level = node.level();
     if level < needed {
         return Err(problem::from_controller_error(&ControllerError::LevelTooLow { level, needed }));
     }
-    node.raise_revisions(Revision(floor), context.deadline()?).await?;
-    Ok(response::empty_response(StatusCode::NO_CONTENT))
+    Ok(())
 }

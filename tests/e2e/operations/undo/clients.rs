@@ -1,0 +1,45 @@
+//! What clients hold from before a restore does not pass for the restored data.
+
+use super::keys::run_all;
+use crate::support::{ClusterExt, one_node};
+use tests::Cluster;
+
+/// After an undo, no kind of write is acknowledged again under its old idempotency key, and none is executed twice.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_undone_write_is_not_acknowledged_again() {
+    let cluster = Cluster::start(one_node()).await;
+    let api = cluster.api(1);
+    let backup = cluster.path("backup");
+    run_all(&cluster, &format!("space create other; kv put opened yes; backup {backup}")).await;
+    let writes = [
+        ("PUT /v1/kv/order", "paid"),
+        ("PUT /v1/kv/timed?ttl=600000", "paid"),
+        ("POST /v1/counters/revenue?by=42", ""),
+        ("POST /v1/sequences/invoices/", "42.00"),
+        ("POST /v1/spaces/other/kv/log", "line"),
+        ("POST /v1/leases?ttl=600000", ""),
+        ("PUT /v1/files/shop/17.txt", "receipt"),
+    ];
+    let send = async |(line, body), key| api.send_with(line, &[("idempotency-key", key)], body).await;
+    for write in writes {
+        assert!(send(write, "first").await.is_success(), "{write:?}");
+    }
+
+    run_all(&cluster, &format!("restore {backup} --space default --replace --yes")).await;
+    for write in writes {
+        let retry = send(write, "first").await;
+        assert_eq!(retry.status, 409, "{write:?}: {retry:?}");
+        let problem = retry.json();
+        assert_eq!([&problem["code"], &problem["outcome"]], ["session_expired", "unknown"], "{write:?}");
+        assert!(problem["detail"].as_str().unwrap().contains("a restore may have undone"), "{problem}");
+    }
+    api.get("/v1/kv/order").await.expect(404);
+    assert_eq!(api.get("/v1/spaces/other/kv/log").await.status_and_text().1, "line");
+
+    for write in writes {
+        let first = send(write, "second").await;
+        assert!(first.is_success(), "{write:?}: {first:?}");
+        assert_eq!(send(write, "second").await.status_and_text(), first.status_and_text());
+    }
+    api.get("/v1/kv/order").await.expect(200);
+}
