@@ -54,7 +54,7 @@ serving, and gets the differences as ordinary writes.
 The command lists the retention, lifecycle rules, schedules, jobs, alerts and tokens that return, and pauses them until it ends.
 With --paused they wait for `flotilla automation resume`.
 
-An interrupted restore resumes when it is started again. Restored keys get the versions of new keys. Expiring keys, records,
+An interrupted restore resumes when it is started again. Restored keys get versions that they never had. Expiring keys, records,
 logs, metrics and open uploads keep the time that they had left, however old the backup is.
 
 In any cluster but the backup's own, revisions, ETags, fencing tokens and lease ids continue far above the original's, and

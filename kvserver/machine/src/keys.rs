@@ -105,6 +105,13 @@ impl SpaceShardKeyMap {
         }
     }
 
+    /// Sets the version of `key`, if that exists.
+    pub(super) fn set_version(&mut self, key: &[u8], version: Version) {
+        if let Ok(at) = self.index.locate(key) {
+            self.update(at, |entry| entry.version = version);
+        }
+    }
+
     /// Removes a key. The condition is checked first: `If-Match` on an absent key is a mismatch.
     ///
     /// # Errors

@@ -78,6 +78,7 @@ mod tree_store;
 mod usage;
 mod value;
 mod value_id;
+mod version_floor;
 mod write;
 
 pub use author::{WriteAuthor, encode_authored};
@@ -108,3 +109,4 @@ pub use state::{KvMachine, ShardSummary};
 pub use transactions::TransactionRecoveryTask;
 pub use usage::{SpaceUsage, StoreUsage};
 pub use value_id::ValueId;
+pub use version_floor::{VersionFloor, restored_version};

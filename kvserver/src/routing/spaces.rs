@@ -55,6 +55,8 @@ pub(crate) struct SpaceAdmissionRules {
     access: SpaceAccessMode,
     /// Whether only nodes and admins may write there.
     pub(crate) is_protected: bool,
+    /// Whether it belongs to flotilla or one of its services.
+    pub(crate) is_own: bool,
     /// Whether it is the space of trees.
     holds_trees: bool,
     /// The prefixes of its keys that belong to the consumers of topics.
@@ -225,6 +227,7 @@ impl SpaceDirectory {
                     access => access,
                 },
                 is_protected,
+                is_own: proto::is_own_space(&known.name),
                 holds_trees: known.name == trees::SPACE,
                 consumer_state_prefixes: consumer_state_prefixes(&known.name),
                 alert_state_prefixes: alert_state_prefixes(&known.name),

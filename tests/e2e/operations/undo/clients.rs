@@ -2,6 +2,7 @@
 
 use super::keys::run_all;
 use crate::support::{ClusterExt, one_node};
+use client::{Error, Version};
 use tests::Cluster;
 
 /// After an undo, no kind of write is acknowledged again under its old idempotency key, and none is executed twice.
@@ -42,4 +43,34 @@ async fn an_undone_write_is_not_acknowledged_again() {
         assert_eq!(send(write, "second").await.status_and_text(), first.status_and_text());
     }
     api.get("/v1/kv/order").await.expect(200);
+}
+
+/// No version that a key had holds once a restore has written it: in a new cluster, in a second one from the same backup, and in place
+/// after a deletion. Keys that clients create still start at 1.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_key_repeats_no_version() {
+    let original = Cluster::start(one_node()).await;
+    let backup = original.path("backup");
+    run_all(&original, &format!("kv put stock 10; kv put stock 9; backup {backup}; kv put stock 8")).await;
+    let mut seen = vec![Version(1), Version(2), Version(3)];
+    let mut sell_out = async |cluster: &Cluster| {
+        let client = cluster.client().await;
+        let restored = client.get("stock").await.unwrap().unwrap().version;
+        let sold = client.put("stock", "0").await.unwrap().version;
+        assert!(seen.iter().all(|earlier| *earlier < restored), "{restored} after {seen:?}");
+        assert!(sold.0 == restored.0 + 1 && sold.0 < 1 << 53, "{sold} after {restored}");
+        for earlier in &seen {
+            let stale = client.put_if("stock", "7", client::WritePrecondition::Version(*earlier)).await;
+            assert!(matches!(stale, Err(Error::VersionMismatch { .. })), "{stale:?}");
+        }
+        seen.extend([restored, sold]);
+    };
+    for _ in 0..2 {
+        let cluster = Cluster::start(one_node()).await;
+        run_all(&cluster, &format!("restore {backup}")).await;
+        sell_out(&cluster).await;
+        cluster.api(1).send("PUT /v1/kv/fresh", "v").await.expect(201);
+    }
+    run_all(&original, &format!("kv delete stock; restore {backup} --replace --yes")).await;
+    sell_out(&original).await;
 }
