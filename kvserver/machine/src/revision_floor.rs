@@ -2,7 +2,7 @@
 //!
 //! Nobody knows how far the predecessor counted, and it may have been restored from the same backup. So the floor rises with the
 //! time of day, faster than any shard counts. Lease ids follow the revision, and all stay below 2^53, which JSON clients read
-//! exactly.
+//! exactly. While the clocks are right, the floor depends on nothing else, so that backups can be restored in any order.
 //!
 //! The command is a transaction that has a [`floor_advance`](crate::sequence_advance::floor_advance), so it is routed and
 //! retried like any write. Only clusters at [`proto::FormatLevel::REVISION_FLOOR`] log one.
@@ -23,7 +23,7 @@ pub const REVISION_FLOOR_MIN: u64 = 1 << 46;
 /// The highest floor; it leaves 2^50 revisions below 2^53.
 pub const REVISION_FLOOR_MAX: u64 = 7 << 50;
 
-/// The least distance from the highest known revision: 68 billion writes, or a million leases, in one shard.
+/// The least distance from a known revision that the clock does not vouch for: 68 billion writes, or a million leases, in one shard.
 const GAP: u64 = 1 << 36;
 
 /// How fast the floor rises: by two million writes, or 31 leases, per shard and second.
@@ -50,8 +50,9 @@ pub fn revision_floor(highest: Revision, known_at_ms: u64, now_ms: u64) -> Revis
     };
     let (now, then) = (at_time(now_ms), at_time(known_at_ms));
     let floor = match PLAUSIBLE_MS.contains(&now_ms) && now >= then {
-        // `highest` may be ahead of the clock, and must rise too.
-        true => now.max(highest.0.saturating_add(GAP + (now - then))),
+        // A gap would put the cluster ahead of the clock, and the next restore of an older backup below it.
+        true if highest.0 < then => now,
+        true => highest.0.saturating_add(GAP + (now - then)),
         false => highest.0.max(then).saturating_add(GAP + now_ms % WRONG_CLOCK_PERIOD_MS * REVISIONS_PER_MS),
     };
     Revision(floor.min(REVISION_FLOOR_MAX))
@@ -64,10 +65,15 @@ pub fn tree_revision_floor(name: &str, known: u64, known_at_ms: u64, now_ms: u64
         return shard_floor(known, now_ms);
     }
     let then = shard_floor(0, known_at_ms);
+    let by_clock = scale_shard_floor(shard_floor(0, now_ms));
+    let are_clocks_plausible =
+        (PLAUSIBLE_MS.start..=now_ms).contains(&known_at_ms) && now_ms < PLAUSIBLE_MS.end;
+    if are_clocks_plausible && known < scale_shard_floor(then) {
+        return by_clock;
+    }
     let jump = (shard_floor(then, now_ms) - then) / FLOOR_DIVISOR;
     // A newer backup shows a smaller lead. Rounded, both give the same floor, so they can be restored in any order.
     let lead = known.saturating_sub(scale_shard_floor(then) + TREE_LEAD_TOLERANCE);
-    let by_clock = scale_shard_floor(shard_floor(0, now_ms));
     let rounded = by_clock + lead.next_multiple_of(TREE_LEAD_STEP);
     (known + jump).max(if rounded < SHORT_REVISION_LIMIT { rounded } else { by_clock })
 }

@@ -89,3 +89,31 @@ fn floors_rise_with_any_clock() {
     }
     assert_eq!(floor_above(Revision(u64::MAX), u64::MAX, u64::MAX), Revision(REVISION_FLOOR_MAX));
 }
+
+/// However quickly restores and give-ups follow each other, and whichever earlier backup each takes, no shard's or tree's revision falls.
+#[test]
+fn floors_rise_in_any_order_of_backups() {
+    for step_ms in [2, 1_000, 3_600_000] {
+        let mut now_ms = BACKUP_MS;
+        let mut issued = [1_000_000; 3];
+        let mut backups = vec![(now_ms, issued)];
+        // Twice the newest backup, which adds up any lead over the clock, and then an older one.
+        for round in 0..12 {
+            now_ms += step_ms;
+            let (taken_ms, [shard, etcd, zookeeper]) =
+                backups[if round % 3 == 2 { round / 3 } else { round }];
+            let floors = [
+                floor_above(Revision(shard), taken_ms, now_ms).0,
+                tree_revision_floor("etcd", etcd, taken_ms, now_ms),
+                tree_revision_floor(trees::floor::ZOOKEEPER_TREE, zookeeper, taken_ms, now_ms),
+            ];
+            let case = format!("round {round} of {step_ms} ms: {floors:?} after {issued:?}");
+            assert!(floors.iter().zip(issued).all(|(floor, last)| *floor > last), "{case}");
+            now_ms += step_ms;
+            issued = floors.map(|floor| floor + 20 * step_ms);
+            backups.push((now_ms, issued));
+        }
+        let given_up = floor_above(Revision(issued[0]), now_ms, now_ms);
+        assert!(issued[0] < given_up.0 && given_up < floor_above(Revision(0), BACKUP_MS, now_ms + 1));
+    }
+}
