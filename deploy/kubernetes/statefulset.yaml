@@ -129,7 +129,8 @@ spec:
             timeoutSeconds: 2
             failureThreshold: 900
           readinessProbe:
-            httpGet: { path: /readyz, port: http, scheme: HTTPS }
+            # The header keeps the pods in the Service while a restore loads the cluster through it. Clients get 503 meanwhile.
+            httpGet: { path: /readyz, port: http, scheme: HTTPS, httpHeaders: [{ name: sec-flotilla-restore, value: "1" }] }
             periodSeconds: 2
             timeoutSeconds: 2
           # Checks only that the process responds, so Kubernetes does not restart a node that waits for its peers.

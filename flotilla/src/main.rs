@@ -64,10 +64,15 @@ fn all_commands() -> Vec<CliCommand> {
                 profile::run(args, &invocation)
             },
         ),
-        CliCommand::new_standalone("cluster", Cluster, "Found a cluster", |args, invocation| {
-            init_client_process(&invocation)?;
-            block_on(1, cluster::run(args, &invocation.profiles))?
-        }),
+        CliCommand::new_standalone(
+            "cluster",
+            Cluster,
+            "Found a cluster, or take one over",
+            |args, invocation| {
+                init_client_process(&invocation)?;
+                block_on(1, cluster::run(args, &invocation.profiles))?
+            },
+        ),
         CliCommand::new("ready", Cluster, "Wait until nodes are ready", ready::run),
         CliCommand::new("top", Cluster, "Watch requests and latencies live", top::run),
         CliCommand::new("node", Cluster, "List, drain and delete nodes", node_command::run),

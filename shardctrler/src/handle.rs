@@ -221,6 +221,11 @@ impl ControllerHandle {
         self.attributes.subscribe()
     }
 
+    /// Whether the map has a pause of that name.
+    pub fn is_paused(&self, name: &str) -> bool {
+        self.attributes.borrow().pauses.iter().any(|(paused, _)| paused == name)
+    }
+
     /// Follows the cluster's level; the first until more is known.
     pub fn level(&self) -> watch::Receiver<FormatLevel> {
         self.level.subscribe()

@@ -2,14 +2,19 @@
 
 pub(crate) mod pauses;
 pub(crate) mod rules;
+pub(crate) mod schedules;
 pub(crate) mod tokens;
 
 use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT};
+use crate::cluster::connector::connect_unlimited;
 use crate::cluster::connector::{AdminCall, AdminOptions, Context};
 use crate::error::Error;
+use crate::observer::Question;
 use kvserver::service::SpacesJson;
+use rules::RestoredRules;
+use schedules::{BACKUP_SCHEDULES, start_waiting_schedules};
 use service_host::{AutomationPauseList, PauseReason, RESTORE_SPACE};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use tokens::{TOKENS, activate_tokens, replace_retired_tokens};
 
 /// A cluster's automations.
@@ -28,6 +33,43 @@ pub async fn list_automations(context: &Context, options: AdminOptions) -> Resul
     Ok(AutomationReport { names, paused })
 }
 
+/// What a take-over has started, or would start.
+pub struct TakeOverReport {
+    /// The automations, each with what users call its rules.
+    pub rules: BTreeMap<String, BTreeSet<String>>,
+}
+
+/// Shows all rules that wait for an operator, asks, and lets them act. It can be repeated.
+pub async fn take_over_cluster(
+    context: &Context,
+    options: AdminOptions,
+    is_dry_run: bool,
+) -> Result<TakeOverReport, Error> {
+    let list = pauses::fetch_pauses(&AdminClient::with_options(context, options.clone())).await?;
+    if let Some(pause) = list.pauses.iter().find(|pause| pause.reason != PauseReason::Review) {
+        return Err(Error::Failed(format!(
+            "the data is partial, because {}: `flotilla doctor` says how to finish that, or how to use the cluster as it is",
+            pause.reason
+        )));
+    }
+    let names = Vec::from_iter(list.pauses.iter().map(|pause| pause.name.clone()));
+    let client = connect_unlimited(context, options.timeout).await?;
+    let report = TakeOverReport { rules: RestoredRules::read_waiting(&client, &names).await? };
+    if names.is_empty() || is_dry_run {
+        return Ok(report);
+    }
+    context.observer.confirm(Question::TakeOver { listing: &report.describe() }).await?;
+    end_pauses(context, options, list, &names).await?;
+    Ok(report)
+}
+
+impl TakeOverReport {
+    /// A line for each rule, and for each automation without any.
+    pub fn describe(&self) -> String {
+        rules::format_rules(self.rules.iter().map(|(name, rules)| (name.as_str(), rules)))
+    }
+}
+
 /// Ends the pauses in `list` of the automations `names`, and returns those that were paused. Each step can be repeated, also after
 /// the pauses have ended.
 pub async fn end_pauses(
@@ -37,7 +79,7 @@ pub async fn end_pauses(
     names: &[String],
 ) -> Result<Vec<String>, Error> {
     let admin = &AdminClient::with_options(context, options);
-    let ending = Vec::from_iter(list.pauses.into_iter().filter(|pause| names.contains(&pause.name)));
+    let mut ending = Vec::from_iter(list.pauses.into_iter().filter(|pause| names.contains(&pause.name)));
     let spaces: SpacesJson = admin.fetch(AdminCall::get("/v1/spaces")).await?;
     let is_restoring = spaces.spaces.iter().any(|space| space.name == RESTORE_SPACE);
     let is_unfinished =
@@ -48,8 +90,14 @@ pub async fn end_pauses(
             pause.name, pause.reason
         )));
     }
-    let (client, has_tokens) =
-        (context.connector.connect(DEFAULT_TIMEOUT).await?, names.iter().any(|name| name == TOKENS.name));
+    let client = connect_unlimited(context, DEFAULT_TIMEOUT).await?;
+    let has_tokens = names.iter().any(|name| name == TOKENS.name);
+    // A schedule that cannot start keeps its pause, and holds nothing else back: clients may be waiting for their tokens.
+    let mut schedules = Ok(());
+    if names.iter().any(|name| name == BACKUP_SCHEDULES.name) {
+        schedules = start_waiting_schedules(&admin.without_expected_epoch(), &client).await;
+        ending.retain(|pause| schedules.is_ok() || pause.name != BACKUP_SCHEDULES.name);
+    }
     if has_tokens {
         activate_tokens(&client).await?;
     }
@@ -59,6 +107,7 @@ pub async fn end_pauses(
     if has_tokens {
         replace_retired_tokens(&client).await?;
     }
+    schedules.map_err(|why| Error::Failed(format!("only the backup schedules stay paused: {why}")))?;
     let mut resumed = Vec::from_iter(ending.into_iter().map(|pause| pause.name));
     resumed.dedup();
     Ok(resumed)

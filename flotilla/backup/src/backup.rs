@@ -17,6 +17,7 @@ mod spool;
 pub(crate) mod tests;
 
 use crate::automation::pauses::may_prune_backups;
+use crate::automation::schedules::BackupSchedules;
 use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT, fetch_cluster_id, fetch_limits};
 use crate::cluster::chunk_client::ChunkClient;
 use crate::cluster::connector::{AdminCall, Context};
@@ -145,6 +146,7 @@ pub(crate) struct SourceCluster {
     pub(crate) cluster: ClusterTopology,
     pub(crate) cluster_id: Option<String>,
     rate_limits: kvserver::service::RateLimitsJson,
+    schedules: Option<BackupSchedules>,
     /// What to add to this machine's clock to get the nodes' time of day.
     pub(crate) clock_offset_ms: i64,
 }
@@ -155,6 +157,7 @@ impl SourceCluster {
         BackupManifest {
             cluster: self.cluster.name.clone(),
             rate_limits: self.rate_limits.clone(),
+            schedules: self.schedules.clone(),
             cluster_id: self.cluster_id.clone(),
             shards: self.cluster.shards,
             ..BackupManifest::default()
@@ -170,7 +173,9 @@ impl SourceCluster {
         let clock_offset_ms = cluster_clock_offset_ms(&client, &cluster.nodes, &*context.observer).await?;
         let cluster_id = fetch_cluster_id(context).await?;
         let rate_limits = fetch_limits(context).await?;
-        Ok(Self { client, cluster, cluster_id, rate_limits, clock_offset_ms })
+        let schedules =
+            BackupSchedules::fetch(&AdminClient::new(context, DEFAULT_TIMEOUT)).await?.into_nonempty();
+        Ok(Self { client, cluster, cluster_id, rate_limits, schedules, clock_offset_ms })
     }
 }
 

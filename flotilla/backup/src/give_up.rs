@@ -122,7 +122,10 @@ async fn replace_groups(
         text.push_str(&preview::describe(&client, &map, *group, lost, &source).await?);
     }
     text.push_str(&outdated_backup::describe_outdated_data(&client, context, &source, &previewed).await?);
-    text.push_str(&rules.describe(pauses.is_supported));
+    text.push_str(&rules.describe(match pauses.is_supported {
+        true => crate::automation::rules::PAUSED_MEANWHILE,
+        false => "These rules return, and may act and DELETE AT ONCE, because pauses need `flotilla upgrade finish`:",
+    }));
     let saved_trees = source.backup().map(|backup| &backup.manifest.tree_revisions);
     for (name, _) in &options.tree_revisions {
         text.extend(preview::describe_unknown_tree(name, saved_trees));

@@ -39,7 +39,7 @@ mod restore;
 mod retention;
 mod store;
 
-pub use automation::{AutomationReport, end_pauses, list_automations};
+pub use automation::{AutomationReport, TakeOverReport, end_pauses, list_automations, take_over_cluster};
 pub use backup::node_disk::{NodeDisk, node_free_bytes_min};
 pub use backup::{BackupOptions, BaseBackupChoice, prune_backups, record_good_backup, take_backup};
 pub use check::{BackupCheckReport, check_backup};
@@ -76,5 +76,6 @@ pub use restore::{
 pub use retention::removal::delete_backup;
 pub use shardctrler::PointRetention;
 pub use store::address::{bucket_name, resolve_address};
+pub use store::encryption::{PASSPHRASE_FILE_VARIABLE, PASSPHRASE_VARIABLE};
 pub use store::path::BackupPath;
 pub use store::s3::S3_VARIABLES;

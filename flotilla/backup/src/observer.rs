@@ -63,10 +63,17 @@ pub enum Stage {
     ApplyChanges(u64),
 }
 
-/// A step that loses data, and needs consent.
+/// A step that may lose something, and needs consent.
 pub enum Question<'a> {
     /// The plan that a restore has just shown changes or deletes data.
     ReplaceData,
+    /// A new cluster gets a backup without its signing key.
+    OmitSigningKey,
+    /// Rules that a restore has brought back will act.
+    TakeOver {
+        /// The rules, in whole lines.
+        listing: &'a str,
+    },
     /// The directories hold two histories, and the backup will have only one.
     DropHistory(&'a StoppedCluster),
     /// Groups will be given up.

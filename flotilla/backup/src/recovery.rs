@@ -1,5 +1,6 @@
 //! Writes a backup from the data directories of stopped nodes, and changes none of them.
 
+use crate::automation::schedules::BackupSchedules;
 use crate::backup::cluster_copy::{BackupClusterMetadata, ClusterSnapshot};
 use crate::backup::files::ChunkSource;
 use crate::backup::group::PartialGroupSnapshot;
@@ -99,11 +100,16 @@ async fn write_backup(
     let folders = Vec::from_iter(directories.iter().map(|directory| directory.join(CHUNKS_FOLDER)));
     let (name, shards) = (cluster.nodes[0].disk.identity.cluster.clone(), cluster.shards.len() as u32);
     let rate_limits = cluster.map.as_ref().map(|map| (&map.attributes).into()).unwrap_or_default();
+    let schedules = cluster
+        .map
+        .as_ref()
+        .and_then(|map| BackupSchedules::from_attributes(&map.attributes).into_nonempty());
     let cluster_id = cluster.nodes.iter().find_map(|node| node.cluster_id).map(|id| id.to_string());
     let lost_values = NonZeroU64::new(cluster.lost_value_count());
     let known = BackupManifest {
         cluster_id,
         rate_limits,
+        schedules,
         cluster: name,
         shards,
         lost_values,

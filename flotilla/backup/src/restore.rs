@@ -1,12 +1,16 @@
 //! Restores a backup into a cluster of any layout. Every restore computes one plan, shows it, and applies it:
 //!
 //! ```text
-//!   plan ─▶ show, confirm ─▶ checkpoint ─▶ pause ─▶ load empty destinations ─▶ change the others ─▶ resume
+//!   plan ─▶ show, confirm ─▶ checkpoint ─▶ close, pause ─▶ load empty destinations ─▶ change the others ─▶ open, resume
 //! ```
 //!
 //! Nothing is written before the plan is confirmed. The checkpoint, in a space of its own, says which command may continue. A
 //! resumed run plans again, takes over from its predecessor, and continues the load where that has stopped. The automations whose
-//! rules return are paused from before the first key until after the last.
+//! rules return are paused from before the first key until after the last. In a new cluster, or if the backup is another cluster's,
+//! they then wait for `flotilla cluster take-over`.
+//!
+//! A load cannot tell a client's key from one that an earlier run has written. So its destination, a space or the whole cluster, is
+//! closed to clients before the last check that it is empty, and until it is complete.
 
 mod admin_fence;
 mod blob_copy;
@@ -37,13 +41,13 @@ pub use point::fetch_scheduled_destination;
 pub use revisions::REVISIONS_ABOVE_MAX;
 
 use crate::automation::pauses::PauseClient;
-use crate::automation::tokens::{TOKENS, activate_tokens, replace_retired_tokens};
 use crate::check::verify_backups;
 use crate::cluster::connector::Context;
 use crate::error::Error;
 use crate::format::manifest::StoredBackup;
+use crate::kinds::find_space_id;
 use admin_fence::ActiveRestore;
-use checkpoint::{StoredRestore, read_checkpoint};
+use checkpoint::{RestoreCounter, RestoreIntent, StoredRestore, read_checkpoint};
 use contents::RestoreContents;
 use futures_util::TryFutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -57,14 +61,12 @@ use std::collections::BTreeSet;
 /// One run of a restore. Its steps are separate because an interruption means something else in each.
 ///
 /// ```text
-///   write_data ─▶ finish ─▶ replace_retired_tokens
+///   write_data ─▶ finish
 /// ```
 #[derive(Default)]
 pub struct Restore {
     /// Set once the run owns the checkpoint. It outlives the future of `write_data`.
     active: Option<ActiveRestore>,
-    /// Whether the backup's tokens have become valid.
-    has_activated_tokens: bool,
 }
 
 impl Restore {
@@ -80,7 +82,13 @@ impl Restore {
             plan.confirm().await?;
             let (active, stored) = Box::pin(begin(&mut plan)).await?;
             self.active = Some(active.clone());
-            match Box::pin(self.apply(plan, &active, stored)).await {
+            let occupied = Box::pin(admit_load(&plan, &active, &stored.intent)).await?;
+            if let Some(place) = occupied {
+                spaces::remove_restore_space(&active).await?;
+                self.active = None;
+                return Err(selection::occupied_error(&place));
+            }
+            match Box::pin(apply(plan, &active, stored)).await {
                 // A writer sees only that its write was refused.
                 Err(error) => Err(active.run.explain_failure(error).await),
                 report => report,
@@ -95,56 +103,54 @@ impl Restore {
         spaces::remove_restore_space(active).await
     }
 
-    /// Replaces the tokens that the backup's cluster had rotated or revoked. It comes last, because the run probably uses one.
-    pub async fn replace_retired_tokens(&self) -> Result<(), Error> {
-        let Some(active) = self.active.as_ref().filter(|_| self.has_activated_tokens) else { return Ok(()) };
-        let state = "the data is restored, but `flotilla automation resume tokens` must follow: ";
-        replace_retired_tokens(&active.client).await.map_err(|error| error.into_unfinished(state, ""))
-    }
-
     /// After a failure, says what waits for the restore and how to abandon it, if it has begun.
     pub fn warn_if_begun(&self, context: &Context) {
         if self.active.is_some() {
             spaces::warn_of_unfinished_restore(context);
         }
     }
+}
 
-    async fn apply(
-        &mut self,
-        plan: PlannedRestore<'_>,
-        active: &ActiveRestore,
-        stored: StoredRestore,
-    ) -> Result<RestoreReport, Error> {
-        let options = plan.options;
-        let StoredRestore { mut progress, intent, .. } = stored;
-        if !plan.loads_whole_backup() {
-            retry_while_full(options.timeout, || active.run.mark_as_partial()).await?;
-        }
-        let pauses = PauseClient::connect(&active.fenced, PauseReason::Restore, options.paused).await?;
-        pauses.pause(&intent.paused, &BTreeSet::new()).await?;
-        plan.revisions.raise(&plan.chain[0], plan.context, &active.client).await?;
-        void_receipts(plan.context).await?;
-
-        // The load comes first, because it brings the retention that other data relies on.
-        let mut loaded = None;
-        if let Some(load) = &plan.load {
-            loaded = Some(Box::pin(load.write(active, &mut progress, &plan.revisions)).await?);
-        }
-        let mut comparison = None;
-        if let Some(parts) = plan.parts {
-            comparison = Some(Box::pin(parts.apply(active)).await?);
-        }
-        void_receipts(plan.context).await?;
-
-        let held = pauses.report_held().await?;
-        if intent.paused.contains(TOKENS.name) && !held.contains(TOKENS.name) {
-            retry_while_full(options.timeout, || activate_tokens(&active.client)).await?;
-            self.has_activated_tokens = true;
-        }
-        pauses.resume(&intent.paused).await?;
-        let StoredBackup { folder, manifest, .. } = &plan.chain[0];
-        Ok(RestoreReport { folder: folder.address.clone(), manifest: manifest.clone(), loaded, comparison })
+/// Writes what the plan has shown.
+async fn apply(
+    plan: PlannedRestore<'_>,
+    active: &ActiveRestore,
+    stored: StoredRestore,
+) -> Result<RestoreReport, Error> {
+    let options = plan.options;
+    let StoredRestore { mut progress, intent, .. } = stored;
+    let pauses = PauseClient::connect(&active.fenced, PauseReason::Restore, false).await?;
+    pauses.pause(&intent.paused, &plan.held_automations(&intent.paused)).await?;
+    if !plan.loads_whole_backup() {
+        retry_while_full(options.timeout, || active.run.mark_as_partial()).await?;
     }
+    plan.revisions.raise(&plan.chain[0], plan.context, &active.client).await?;
+    let may_undo_writes = plan.may_undo_writes();
+    if may_undo_writes {
+        void_receipts(plan.context).await?;
+    }
+
+    // The load comes first, because it brings the retention that other data relies on.
+    let mut loaded = None;
+    if let Some(load) = &plan.load {
+        loaded = Some(Box::pin(load.write(active, &mut progress, &plan.revisions)).await?);
+    }
+    let mut comparison = None;
+    if let Some(parts) = plan.parts {
+        comparison = Some(Box::pin(parts.apply(active)).await?);
+    }
+    if may_undo_writes {
+        void_receipts(plan.context).await?;
+    }
+
+    pauses.report_held().await?;
+    spaces::set_access_modes(active, &intent.closed).await?;
+    let mut ending = intent.paused;
+    // A restore of everything also completes an earlier load that was abandoned.
+    ending.extend(options.is_whole().then(|| proto::CLIENTS_PAUSE.to_owned()));
+    pauses.resume(&ending).await?;
+    let StoredBackup { folder, manifest, .. } = &plan.chain[0];
+    Ok(RestoreReport { folder: folder.address.clone(), manifest: manifest.clone(), loaded, comparison })
 }
 
 /// Computes and shows the plan that a restore would apply, and returns its changes. It writes nothing to the cluster.
@@ -185,7 +191,9 @@ async fn begin(plan: &mut PlannedRestore<'_>) -> Result<(ActiveRestore, StoredRe
         load.prepare_cluster().await?;
     }
     // Before the checkpoint, so that a wrong key leaves no unfinished restore.
-    if let Some(recovery) = &plan.options.recovery_key {
+    // A cluster gets its signing key only when it first needs one, so a backup may have none to open.
+    let has_signing_key = find_space_id(&plan.chain[0].manifest.spaces, access::SIGNING_SPACE).is_some();
+    if let Some(recovery) = plan.options.recovery_key.as_ref().filter(|_| has_signing_key) {
         let sealed = match &plan.load {
             Some(load) => load.contents.sealed_signing_key.clone(),
             None => RestoreContents::read_sealed_signing_key(&plan.chain, &*context.observer).await?,
@@ -199,20 +207,36 @@ async fn begin(plan: &mut PlannedRestore<'_>) -> Result<(ActiveRestore, StoredRe
     stored.run.take_over_restore().await.inspect_err(|_| spaces::warn_of_unfinished_restore(context))?;
     let fenced = admin_fence::fence_admin_calls(context, &stored.run);
     let active = ActiveRestore { fenced, client: plan.client.clone(), run: stored.run.clone() };
-
-    // Another restore may have finished since the plan found the destination empty. None can from here on.
-    if let Some(load) = plan.load.as_ref().filter(|_| is_first_run)
-        && let Some(place) = load.selection.find_data(&plan.client, context).await?
-    {
-        spaces::remove_restore_space(&active).await?;
-        return Err(selection::occupied_error(&place));
-    }
     Ok((active, stored))
+}
+
+/// Closes the destinations of the load. If one has got data since the plan, it opens them again, and names it.
+async fn admit_load(
+    plan: &PlannedRestore<'_>,
+    active: &ActiveRestore,
+    intent: &RestoreIntent,
+) -> Result<Option<String>, Error> {
+    let Some(load) = &plan.load else { return Ok(None) };
+    if active.run.read_count(RestoreCounter::Admitted).await?.is_some() {
+        return Ok(None);
+    }
+    spaces::close_spaces(active, &plan.chain[0].manifest, &load.selection.spaces, &intent.closed).await?;
+    // This also brings every node's map up to date.
+    let pauses = PauseClient::connect(&active.fenced, PauseReason::Restore, false).await?;
+    pauses.pause(&intent.paused, &BTreeSet::new()).await?;
+    let occupied = load.selection.find_data(&plan.client, plan.context).await?;
+    if occupied.is_some() {
+        spaces::set_access_modes(active, &intent.closed).await?;
+        pauses.resume(&intent.paused).await?;
+    } else {
+        retry_while_full(plan.options.timeout, || active.run.save_count(RestoreCounter::Admitted, 1)).await?;
+    }
+    Ok(occupied)
 }
 
 async fn record_checkpoint(plan: &PlannedRestore<'_>) -> Result<StoredRestore, Error> {
     let id = plan.options.restore_id(&plan.chain[0].manifest);
-    let intent = plan.to_intent();
+    let intent = plan.to_intent().await?;
     let is_first = spaces::try_record_restore_start(plan.context, &id, &plan.client, &intent).await?;
     let stored = read_checkpoint(&plan.client, plan.context).await?;
     let stored = stored.ok_or_else(|| Error::Failed("another restore has just ended here".to_owned()))?;

@@ -319,7 +319,9 @@ async fn ready_node_first(http: &reqwest::Client, mut nodes: Vec<String>, timeou
     }
     let credentials = credentials::process_credentials();
     let is_ready = |node: &String| {
-        let request = http.get(credentials.url(node, "/readyz")).timeout(timeout.min(CONNECT_TIME_MAX));
+        // The nodes of an offline cluster still take an admin's requests.
+        let request = http.get(credentials.url(node, "/readyz")).header(proto::RESTORE_HEADER, "1");
+        let request = request.timeout(timeout.min(CONNECT_TIME_MAX));
         async { request.send().await.is_ok_and(|response| response.status().is_success()) }
     };
     let mut answers: FuturesOrdered<_> = nodes.iter().map(is_ready).collect();

@@ -2,6 +2,8 @@
 //!
 //! Every step can be repeated, so a second run completes an interrupted one.
 
+mod take_over;
+
 use crate::commands::admin::AdminConnectionArgs;
 use crate::commands::ready::wait_until_ready;
 use crate::commands::token::read_or_create_recovery_key;
@@ -40,7 +42,7 @@ const FOUNDING_SLICE_MS: u64 = 900;
 /// How long a node may take to answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Found a cluster
+/// Found a cluster, or let a restored one act
 #[derive(Debug, clap::Args)]
 pub(crate) struct ClusterArgs {
     #[command(flatten)]
@@ -70,6 +72,7 @@ enum ClusterSubcommand {
         #[arg(long, value_name = "TIME", default_value = "1m", value_parser = parse_wait)]
         timeout: Duration,
     },
+    TakeOver(take_over::TakeOverArgs),
 }
 
 #[derive(Deserialize)]
@@ -79,7 +82,12 @@ struct RecoveryKeyStatus {
 
 /// Runs the command.
 pub(crate) async fn run(args: ClusterArgs, profiles: &ProfileStore) -> Result<(), Failure> {
-    let ClusterSubcommand::Create { recovery_key, timeout } = args.command;
+    let (recovery_key, timeout) = match args.command {
+        ClusterSubcommand::Create { recovery_key, timeout } => (recovery_key, timeout),
+        ClusterSubcommand::TakeOver(take_over) => {
+            return take_over::run(take_over, &args.nodes, args.output).await;
+        }
+    };
     let deadline = Instant::now() + timeout;
     let http = http_client()?;
     let addresses = args.nodes.seed_addresses()?;

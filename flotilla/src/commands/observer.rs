@@ -9,7 +9,7 @@ use indicatif::ProgressBar;
 use kvserver::offline::StoppedCluster;
 use service_cli::output::write_stderr;
 use service_cli::terminal::print_stderr;
-use service_cli::{Failure, confirm_loss, require_terminal};
+use service_cli::{Failure, confirm_loss};
 
 pub(crate) const OTHER_HISTORY_ADVICE: &str =
     "to save the other history, run the command again with only its directories";
@@ -60,7 +60,23 @@ impl TerminalObserver {
         }
         match question {
             _ if self.is_confirmed => Ok(()),
-            Question::ReplaceData => confirm_loss("this removes what was written there since the backup", "").await,
+            Question::ReplaceData => {
+                confirm_loss("this removes what was written there since the backup", "").await
+            }
+            Question::OmitSigningKey => {
+                confirm_loss(
+                    "without --recovery-key, the backup's S3 keys and chosen passwords do not work here",
+                    "",
+                )
+                .await
+            }
+            Question::TakeOver { listing } => {
+                confirm_loss(
+                    "this lets those rules act, which is wrong while the original cluster runs",
+                    listing,
+                )
+                .await
+            }
             Question::DropHistory(cluster) => confirm_history(cluster).await,
             Question::GiveUp { groups, .. } => {
                 confirm_loss(&format!("this gives up {groups} with its data"), "").await

@@ -41,7 +41,7 @@ the command then exits with 1.
 The cluster may have other nodes, groups and shards than the original, and must be at format level 5 or above. The destination must
 be missing or empty, unless --into-existing creates and changes items, or --replace also deletes what the backup lacks.
 
-A new cluster gets the whole backup, and its tokens in addition to its own. --replace without a selection puts all data back, but
+A new cluster gets the whole backup, and is offline meanwhile. A space that is loaded whole is closed meanwhile. --replace without a selection puts all data back, but
 not tokens, certificates, the clock, registrations, logs or metrics.
 
 --space, --prefix, --key, --tree, --redis-db, --bucket, --file, --topic and --app select parts, and --as restores one under another
@@ -52,7 +52,8 @@ A missing tree comes with its etcd users. Its keys keep their revisions, and it 
 serving, and gets the differences as ordinary writes.
 
 The command lists the retention, lifecycle rules, schedules, jobs, alerts and tokens that return, and pauses them until it ends.
-With --paused they wait for `flotilla automation resume`.
+In a new cluster, with another cluster's backup, or with --paused, they then wait for `flotilla cluster take-over`. So do a new
+cluster's schedules of backups.
 
 An interrupted restore resumes when it is started again. Restored keys get versions that they never had. Expiring keys, records,
 logs, metrics and open uploads keep the time that they had left, however old the backup is.
@@ -60,7 +61,8 @@ logs, metrics and open uploads keep the time that they had left, however old the
 In any cluster but the backup's own, revisions, ETags, fencing tokens and lease ids continue far above the original's, and
 watches get `compacted`.
 
-S3 keys and chosen passwords work in a new cluster only with --recovery-key. With --space flotilla-signing, nothing but their signing key is restored.
+S3 keys and chosen passwords work in a new cluster only with --recovery-key, so the command asks if that is missing.
+With --space flotilla-signing, nothing but their signing key is restored.
 
 Exit codes:
   0  done
@@ -99,7 +101,7 @@ pub(crate) struct RestoreArgs {
     /// Allow restoring into a non-empty cluster, space or tree
     #[arg(long)]
     into_existing: bool,
-    /// Keep the backup's retention, schedules, tokens and other automations paused afterwards, as for a drill
+    /// Keep the returning retention, schedules and other automations paused afterwards, also in the backup's own cluster
     #[arg(long)]
     paused: bool,
     /// Do not ask before data is changed or deleted
@@ -225,7 +227,6 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
     }
     let report = written?;
     finish_restore(&restore, &mut signals).await?;
-    restore.replace_retired_tokens().await.map_err(into_failure)?;
     Ok(write_line(&format_summary(args.output, &report))?)
 }
 

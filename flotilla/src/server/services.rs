@@ -77,6 +77,7 @@ pub(crate) fn create_service_hooks(
         ..
     } = surroundings;
     let node = config.node;
+    let encrypts_backups = backups.has_passphrase();
     let refused = |error| Failure::Failed(format!("{node} cannot ask other nodes by HTTP: {error}"));
     let credentials = match access.authenticator.own() {
         Some(token) => Credentials::default().with_token(&token.reveal()).map_err(refused)?,
@@ -143,6 +144,7 @@ pub(crate) fn create_service_hooks(
     let spaces = all_data_kinds().into_iter().flat_map(|kind| kind.spaces());
     let hooks = ServiceHttpHooks::new(mount)
         .with_cut_off_detection()
+        .with_encrypted_backups(encrypts_backups)
         .with_founding_replicas(founding_replicas)
         .with_chunk_lane(lane, chunk_handler)
         .with_close_hook(move || chunk_disk.close())

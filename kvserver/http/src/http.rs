@@ -34,6 +34,7 @@ pub(crate) mod context;
 mod guard;
 pub(crate) mod json;
 pub(crate) mod keep_alive;
+mod offline;
 mod origin;
 mod pending_receipts;
 mod pipeline;

@@ -201,6 +201,16 @@ pub trait NodeApi: Send + Sync + 'static {
         Arc::default()
     }
 
+    /// Whether the cluster is [offline](proto::CLIENTS_PAUSE), as far as this node knows. Every request asks.
+    fn is_offline(&self) -> bool {
+        false
+    }
+
+    /// Whether this node has a passphrase for its scheduled backups.
+    fn encrypts_backups(&self) -> bool {
+        false
+    }
+
     /// The state of restore points, as far as this node knows.
     fn known_restore_points(&self) -> RestorePointState {
         self.attributes().restore_points.clone()

@@ -121,6 +121,7 @@ pub(crate) struct NodeService {
     pub(super) removal_hook: Option<(&'static str, NodeRemovalHook)>,
     /// Each with the reason why it cannot be removed.
     pub(super) required_spaces: BTreeMap<&'static str, &'static str>,
+    pub(super) encrypts_backups: bool,
 }
 
 impl NodeService {
@@ -169,6 +170,7 @@ impl NodeService {
             certified_hosts: Arc::new(|_| false),
             removal_hook: None,
             required_spaces: BTreeMap::new(),
+            encrypts_backups: false,
         }
     }
 
@@ -346,6 +348,14 @@ impl NodeApi for NodeService {
 
     fn attributes(&self) -> Arc<ClusterAttributes> {
         self.controller.attributes().borrow().clone()
+    }
+
+    fn is_offline(&self) -> bool {
+        self.controller.is_paused(proto::CLIENTS_PAUSE)
+    }
+
+    fn encrypts_backups(&self) -> bool {
+        self.encrypts_backups
     }
 
     fn transfer_leadership(

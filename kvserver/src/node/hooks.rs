@@ -23,6 +23,7 @@ pub struct ServiceHttpHooks {
     pub(super) required_spaces: BTreeMap<&'static str, &'static str>,
     pub(super) detects_cut_off: bool,
     pub(super) founding_replicas: u32,
+    pub(super) encrypts_backups: bool,
     pub(super) close_hooks: Vec<CloseHook>,
 }
 
@@ -38,6 +39,7 @@ impl ServiceHttpHooks {
             chunks: None,
             detects_cut_off: false,
             founding_replicas: REPLICATION_FACTOR_DEFAULT,
+            encrypts_backups: false,
             close_hooks: Vec::new(),
         }
     }
@@ -52,6 +54,12 @@ impl ServiceHttpHooks {
     #[must_use]
     pub fn with_founding_replicas(self, founding_replicas: u32) -> Self {
         Self { founding_replicas, ..self }
+    }
+
+    /// Sets the answer of [`NodeApi::encrypts_backups`].
+    #[must_use]
+    pub fn with_encrypted_backups(self, encrypts_backups: bool) -> Self {
+        Self { encrypts_backups, ..self }
     }
 
     /// Lets `readiness` decide what `/readyz` answers.

@@ -193,6 +193,7 @@ impl Node {
             certified_hosts: hooks.certified_hosts,
             removal_hook: hooks.removal,
             required_spaces: hooks.required_spaces,
+            encrypts_backups: hooks.encrypts_backups,
             ..NodeService::new(
                 &startup.config,
                 router.clone(),

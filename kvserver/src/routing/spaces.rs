@@ -17,8 +17,8 @@ use kvserver_http::WriterIdentity;
 use kvserver_machine::{KvMachine, SpaceUsage};
 use operations::{KeyWrite, Operation};
 use proto::{
-    Caller, ClusterMap, Code, Error, ErrorReason, GroupId, GroupKnownSpaces, NodeId, NodeState, Right,
-    SpaceAccessMode, SpaceId, SpaceLimits, SpaceLookupStatus, Spaces, permit,
+    Caller, ClusterMap, Code, Error, ErrorReason, GroupId, GroupKnownSpaces, NodeId, NodeState,
+    RESTORE_SPACE, Right, SpaceAccessMode, SpaceId, SpaceLimits, SpaceLookupStatus, Spaces, permit,
 };
 use raftstore::Host;
 use shardctrler::SPACE_USAGE_SERVICE;
@@ -33,9 +33,6 @@ const REPORT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A space with fewer keys or bytes left is nearly full: one second's writes might far exceed its limit.
 const NEARLY_FULL_MARGIN: SpaceUsage = SpaceUsage { keys: 1 << 10, bytes: 1 << 20 };
-
-/// The space that exists while `flotilla restore` is unfinished.
-const RESTORE_SPACE: &str = "flotilla-restore";
 
 /// How much each space holds, `default` included.
 pub(crate) type UsageBySpace = BTreeMap<SpaceId, SpaceUsage>;

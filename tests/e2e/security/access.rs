@@ -2,8 +2,8 @@
 
 use crate::support::zookeeper::{self, ZooKeeperConnection};
 use crate::support::{
-    Api, ClusterExt, NodeExt, RunExt, ScratchDir, SecuredCluster, ShapeExt, Shell, code_blocks, exchange,
-    one_node, until,
+    Api, ClusterExt, NodeExt, RunExt, ScratchDir, SecuredCluster, Shell, code_blocks, exchange, one_node,
+    until,
 };
 use serde_json::json;
 use std::time::Duration;

@@ -60,17 +60,18 @@ impl PauseClient {
         change_pauses(&self.admin, &[], &self.own_pauses(names)).await
     }
 
-    /// Names what stays paused after the procedure, and returns it.
-    pub(crate) async fn report_held(&self) -> Result<AutomationPauseList, Error> {
+    /// Names what stays paused after the procedure.
+    pub(crate) async fn report_held(&self) -> Result<(), Error> {
         let mut held = fetch_pauses(&self.admin).await?;
         held.pauses.retain(|pause| pause.reason == PauseReason::Review);
         if !held.pauses.is_empty() {
             let names = Vec::from_iter(held.pauses.iter().map(|pause| pause.name.as_str())).join(" ");
             self.admin.context.observer.note(&format!(
-                "Automations stay paused. Check their rules, then run `flotilla automation resume {names}`.\n"
+                "Automations stay paused: {names}. Unless this is a copy of a running cluster, start them with `flotilla cluster \
+                 take-over`.\n"
             ));
         }
-        Ok(held)
+        Ok(())
     }
 
     fn own_pauses(&self, names: &BTreeSet<String>) -> Vec<AutomationPause> {
@@ -90,7 +91,7 @@ pub(crate) async fn may_prune_backups(context: &Context) -> Result<bool, Error> 
     Ok(!is_paused)
 }
 
-pub(super) async fn fetch_pauses(admin: &AdminClient) -> Result<AutomationPauseList, Error> {
+pub(crate) async fn fetch_pauses(admin: &AdminClient) -> Result<AutomationPauseList, Error> {
     let request =
         AdminCall { parameter: Some(("refresh", "true")), ..AdminCall::get(AutomationPauseList::PATH) };
     admin.fetch_if_served(request).await.map(Option::unwrap_or_default)

@@ -1,11 +1,16 @@
 //! Finds the rules of automations among the keys that a restore or a give-up brings back.
 
 use super::pauses::BACKUP_PRUNING;
+use super::schedules::BACKUP_SCHEDULES;
 use super::tokens::{INACTIVE_TOKENS, TOKENS};
+use crate::error::Error;
+use client::{Client, Range};
 use common::btree::CollectBTree;
+use proto::CLIENTS_PAUSE;
 use raftstore::mutation::{Mutation, is_on};
 use service_catalog::{all_data_kinds, all_services};
 use service_host::{Automation, LostShards};
+use service_recipes::missing_space_as_empty;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// See the module.
@@ -68,30 +73,65 @@ impl RestoredRules {
         returning.filter_map(|it| Some((it.name, it.deletes_in?))).collect()
     }
 
-    /// A heading and a line for each rule; nothing without rules.
-    pub(crate) fn describe(&self, is_paused: bool) -> String {
-        let mut text = String::from(match is_paused {
-            _ if self.rules.is_empty() => "",
-            true => "These rules return, and their automations are paused meanwhile:\n",
-            false => {
-                "These rules return, and may act and DELETE AT ONCE, because pauses need `flotilla upgrade finish`:\n"
+    /// The rules in a cluster of the paused automations `names`.
+    pub(super) async fn read_waiting(
+        client: &Client,
+        names: &[String],
+    ) -> Result<BTreeMap<String, BTreeSet<String>>, Error> {
+        let mut found = names.iter().map(|name| (name.clone(), BTreeSet::new())).collect_map();
+        // The valid tokens are the cluster's own.
+        for automation in all_automations().iter().filter(|it| it.prefix != TOKENS.prefix) {
+            let Some(rules) = found.get_mut(automation.name) else { continue };
+            let space = client.space(automation.space);
+            let mut pages = space.scan(Range::prefix(automation.prefix));
+            while let Some(page) = missing_space_as_empty(pages.next_page().await)? {
+                let records = page.records.iter();
+                rules.extend(
+                    records.filter_map(|it| automation.describe_rule(automation.space, &it.key, &it.value)),
+                );
             }
-        });
-        for (name, rules) in &self.rules {
-            text.extend(rules.iter().map(|rule| format!("  {name}: {}\n", rule.replace('\n', " "))));
         }
-        text
+        Ok(found)
+    }
+
+    /// The `heading` and a line for each rule; nothing without rules.
+    pub(crate) fn describe(&self, heading: &str) -> String {
+        match self.rules.is_empty() {
+            true => String::new(),
+            false => {
+                format!("{heading}\n{}", format_rules(self.rules.iter().map(|(name, rules)| (*name, rules))))
+            }
+        }
     }
 }
 
+/// The heading of rules that act again when their procedure ends.
+pub(crate) const PAUSED_MEANWHILE: &str = "These rules return, and their automations are paused meanwhile:";
+
+pub(super) fn format_rules<'a>(automations: impl Iterator<Item = (&'a str, &'a BTreeSet<String>)>) -> String {
+    let mut text = String::new();
+    for (name, rules) in automations {
+        if rules.is_empty() {
+            text.push_str(&format!("  {name}\n"));
+        }
+        text.extend(rules.iter().map(|rule| format!("  {name}: {}\n", rule.replace(char::is_control, " "))));
+    }
+    text
+}
+
 pub(super) fn automation_names() -> BTreeSet<String> {
-    all_automations().into_iter().map(|it| it.name).chain([BACKUP_PRUNING]).map(str::to_owned).collect_set()
+    all_automations()
+        .into_iter()
+        .map(|it| it.name)
+        .chain([BACKUP_PRUNING, CLIENTS_PAUSE])
+        .map(str::to_owned)
+        .collect_set()
 }
 
 pub(crate) fn all_automations() -> Vec<Automation> {
     let of_kinds = all_data_kinds().into_iter().flat_map(|kind| kind.automations());
     let of_services = all_services().into_iter().flat_map(|service| service.automations());
-    of_kinds.chain(of_services).chain([TOKENS, INACTIVE_TOKENS]).collect()
+    of_kinds.chain(of_services).chain([TOKENS, INACTIVE_TOKENS, BACKUP_SCHEDULES]).collect()
 }
 
 #[cfg(test)]
@@ -105,11 +145,11 @@ mod tests {
         let mut rules = RestoredRules::new();
         rules.collect("default", b"{settings}/cluster/days", b"7");
         rules.collect(SETTINGS_SPACE, b"{settings}/cluster/days", b"null");
-        assert_eq!(rules.describe(true), "");
+        assert_eq!(rules.describe(PAUSED_MEANWHILE), "");
         rules.collect_fallbacks(&LostShards::new([proto::ShardId(0)].into_iter().collect(), 1), |_| true);
         assert_eq!(rules.deleting(), [("retention", SETTINGS_SPACE)]);
         rules.collect(SETTINGS_SPACE, b"{settings}/cluster/days", b"7");
-        assert!(rules.describe(true).contains("\n  retention: days = 7\n"));
+        assert!(rules.describe(PAUSED_MEANWHILE).contains("\n  retention: days = 7\n"));
     }
 
     /// The controller takes every name.

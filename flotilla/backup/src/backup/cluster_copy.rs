@@ -12,7 +12,9 @@ use super::catch_up::CatchUpChunkFetcher;
 use super::group::{GroupCopyDownload, PartialGroupSnapshot, rejection_error, send_without_shards};
 use super::lost_groups::LostGroups;
 use super::pacing::BackupPacer;
-use crate::cluster::space_list::{SpaceListFetcher, check_matches_known_spaces, check_no_restore};
+use crate::cluster::space_list::{
+    SpaceListFetcher, check_matches_known_spaces, check_no_restore, check_online,
+};
 use crate::error::{BackupCopyError, Error};
 use crate::kinds::find_space_id;
 use crate::observer::{Observer, Progress};
@@ -309,10 +311,13 @@ impl ClusterCopier<'_> {
     /// The spaces as they are now.
     ///
     /// # Errors
-    /// Also during a restore, when the data is incomplete and spaces have no rules.
+    /// Also during a restore, when the data is incomplete.
     async fn fetch_spaces(&self) -> Result<Vec<SpaceJson>, BackupCopyError> {
         let listed = self.spaces.fetch(self.client).await?;
-        check_no_restore(&listed)?;
+        match self.is_continuous {
+            true => check_online(self.spaces.context, &listed).await?,
+            false => check_no_restore(&listed)?,
+        }
         Ok(listed)
     }
 

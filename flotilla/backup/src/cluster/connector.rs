@@ -18,6 +18,22 @@ pub struct Context {
     pub observer: Arc<dyn Observer>,
 }
 
+/// A client that no limit or access mode applies to, and that an offline cluster serves: it has an admin's token, or else nodes believe its marks.
+pub(crate) async fn connect_unlimited(context: &Context, timeout: Duration) -> Result<Client, Error> {
+    let credentials = context
+        .connector
+        .connect(timeout)
+        .await?
+        .credentials()
+        .clone()
+        .mark_as_node_service()
+        .mark_as_restore();
+    Ok(Client::builder()
+        .config(client::Config { credentials, ..context.connector.client_config(timeout)? })
+        .connect()
+        .await?)
+}
+
 /// Reaches one cluster.
 pub trait Connector: Send + Sync {
     /// The seeds, the credentials and the other settings of a client with the deadline `timeout`.

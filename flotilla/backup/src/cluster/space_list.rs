@@ -5,6 +5,7 @@
 
 use super::admin::AdminClient;
 use super::connector::{AdminCall, Context};
+use crate::automation::pauses::fetch_pauses;
 use crate::error::{BackupCopyError, Error};
 use client::Client;
 use common::btree::CollectBTree;
@@ -24,7 +25,7 @@ const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Fetches the spaces for one backup, with or without the controller.
 pub(crate) struct SpaceListFetcher<'a> {
-    context: &'a Context,
+    pub(crate) context: &'a Context,
     is_controller_silent: Cell<bool>,
 }
 
@@ -76,6 +77,14 @@ pub(crate) async fn fetch_latest_spaces(
         nodes.rotate_left(1);
     }
     Err(BackupCopyError::Transient(why))
+}
+
+/// Fails while a restore loads the whole cluster. Restore points go on during any other, which is one more writer to them: an undo
+/// of one dataset must not leave all others without points.
+pub(crate) async fn check_online(context: &Context, spaces: &[SpaceJson]) -> Result<(), Error> {
+    let Err(unfinished) = check_no_restore(spaces) else { return Ok(()) };
+    let pauses = fetch_pauses(&AdminClient::new(context, CONTROLLER_TIMEOUT)).await?;
+    if pauses.contains(proto::CLIENTS_PAUSE) { Err(unfinished) } else { Ok(()) }
 }
 
 /// Fails during a restore, when the data is incomplete.

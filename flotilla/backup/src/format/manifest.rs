@@ -12,6 +12,7 @@
 use super::damage::BackupDamage;
 use super::merge::EntryMerger;
 use super::parts::{BackupPartReader, corruption_error};
+use crate::automation::schedules::BackupSchedules;
 use crate::error::Error;
 use crate::kinds::names_blobs;
 use crate::store::encryption::EncryptionHeader;
@@ -99,6 +100,9 @@ pub struct BackupManifest {
     pub(crate) spaces: Vec<SpaceJson>,
     #[serde(default, skip_serializing_if = "RateLimitsJson::is_empty")]
     pub(crate) rate_limits: RateLimitsJson,
+    /// `None` if the cluster had none, and in backups before level 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) schedules: Option<BackupSchedules>,
     pub(crate) parts: Vec<String>,
     /// The position among the folder's dated backups; `None` if not dated, or taken by an earlier build.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -230,6 +234,7 @@ impl BackupManifest {
             damage: self.damage.clone().map(|damage| BackupDamage { names: Vec::new(), ..damage }),
             missing_trees: vec!["(encrypted)".to_owned(); self.missing_trees.len()],
             rate_limits: RateLimitsJson::default(),
+            schedules: None,
             tree_revisions: BTreeMap::new(),
             encryption: Some(header),
             ..self.clone()

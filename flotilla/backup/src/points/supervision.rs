@@ -4,7 +4,7 @@ use super::folder::PointFolder;
 use super::recorder::options::{NO_RECOVERY_KEY_WARNING, RecordedPoint, RecorderOptions};
 use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT, fetch_cluster_id};
 use crate::cluster::connector::{AdminCall, Context};
-use crate::cluster::space_list::{check_no_restore, fetch_latest_spaces};
+use crate::cluster::space_list::{check_online, fetch_latest_spaces};
 use crate::error::Error;
 use crate::format::draft::check_writable;
 use crate::store::path::BackupPath;
@@ -32,10 +32,10 @@ pub async fn find_recording_folder(context: &Context, destination: BackupPath) -
     })
 }
 
-/// Checks, without copying anything, that no restore is under way, the passphrase fits, and the folder takes a file.
+/// Checks, without copying anything, that the cluster is online, the passphrase fits, and the folder takes a file.
 pub async fn probe_recorder(context: &Context, options: &RecorderOptions) -> Result<(), Error> {
     let client = context.connector.connect(DEFAULT_TIMEOUT).await?;
-    check_no_restore(&fetch_latest_spaces(&client, context).await?)?;
+    check_online(context, &fetch_latest_spaces(&client, context).await?).await?;
     let (cluster_id, folder) = (fetch_cluster_id(context).await?, &options.folder);
     PointFolder::open(
         folder,

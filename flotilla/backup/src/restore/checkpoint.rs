@@ -14,10 +14,11 @@ use bytes::Bytes;
 use client::{Client, Code, Range, Transaction, TransactionCommitResult, Value, WritePrecondition};
 use futures_util::future::try_join_all;
 use key_files::backup_entry::EntrySortKey;
+use kvserver::service::AccessJson;
 use serde::{Deserialize, Serialize};
 pub(super) use service_host::RESTORE_SPACE as SPACE;
 use service_host::{RestoreGap, RestorePlan, RestoreStage, RestoreTarget};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The most keys deleted in one transaction.
@@ -56,6 +57,8 @@ pub(super) enum RestoreCounter {
     ChunkOrder,
     /// No count, but how far the last run has moved expiries, in two's complement.
     ExpiryShiftMs,
+    /// No count, but present once a run has found the load's destinations closed and empty.
+    Admitted,
 }
 
 impl RestoreCounter {
@@ -65,6 +68,7 @@ impl RestoreCounter {
             Self::TreeLoadId => "tree-load".to_owned(),
             Self::ChunkOrder => "chunk-order".to_owned(),
             Self::ExpiryShiftMs => "expiry-shift".to_owned(),
+            Self::Admitted => "admitted".to_owned(),
             Self::Chunks => "count/chunks".to_owned(),
             Self::Stage(stage) => format!("count/{stage:?}"),
         }
@@ -98,6 +102,8 @@ pub(super) struct RestoreIntent {
     pub(super) load: LoadScope,
     /// The automations that wait for the restore.
     pub(super) paused: BTreeSet<String>,
+    /// The spaces that are closed until it ends, each with its access mode afterwards.
+    pub(super) closed: BTreeMap<String, AccessJson>,
     /// `--at` as it was typed. The same words mean the same backup until the restore ends.
     pub(super) at: Option<String>,
     /// The command that resumes the restore.
@@ -477,9 +483,10 @@ mod tests {
         assert_eq!(proto::encode(&note), golden);
         assert_eq!(proto::decode::<RestoreProgress>(&golden), Ok(note));
         let load = LoadScope::Parts { spaces: ["s".into()].into(), trees: ["t".into()].into() };
-        let intent = RestoreIntent { load, paused: ["p".into()].into(), at: None, command: "c".into() };
-        let golden =
-            r#"{"load":{"parts":{"spaces":["s"],"trees":["t"]}},"paused":["p"],"at":null,"command":"c"}"#;
+        let closed = [("s".into(), AccessJson::ReadOnly)].into();
+        let intent =
+            RestoreIntent { load, paused: ["p".into()].into(), closed, at: None, command: "c".into() };
+        let golden = r#"{"load":{"parts":{"spaces":["s"],"trees":["t"]}},"paused":["p"],"closed":{"s":"read-only"},"at":null,"command":"c"}"#;
         assert_eq!(serde_json::to_string(&intent).expect("JSON"), golden);
         assert_eq!(serde_json::from_str::<RestoreIntent>(golden).expect("an intent"), intent);
         assert_eq!(serde_json::json!(LoadScope::Everything), "everything");

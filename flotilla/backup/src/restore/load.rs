@@ -11,6 +11,7 @@ use super::revisions::RevisionPlan;
 use super::selection::LoadSelection;
 use super::shortage::retry_while_full;
 use super::{files, rate_limits, sequences, signing_key, spaces, stages, tree_loads};
+use crate::automation::schedules::BackupSchedules;
 use crate::automation::tokens::{BackupTokens, TOKENS};
 use crate::check::verify_backups;
 use crate::cluster::connector::Context;
@@ -149,11 +150,16 @@ impl<'a> BulkLoad<'a> {
     }
 
     /// Whether the cluster becomes the backup's successor, with its tokens, limits and clock.
-    fn is_new_cluster(&self) -> bool {
+    pub(super) fn is_new_cluster(&self) -> bool {
         self.selection.is_whole && !self.options.into_existing
     }
 
-    /// Gives a new cluster the backup's limits and rules, and stores its tokens as inactive.
+    /// The schedules of backups that the cluster inherits.
+    pub(super) fn returning_schedules(&self) -> Option<&BackupSchedules> {
+        self.chain[0].manifest.schedules.as_ref().filter(|_| self.is_new_cluster())
+    }
+
+    /// Gives a new cluster the backup's limits and rules, and stores its tokens and schedules for the take-over.
     async fn restore_access(&self, active: &ActiveRestore) -> Result<(), Error> {
         let manifest = &self.chain[0].manifest;
         let observer = &*self.context.observer;
@@ -164,8 +170,13 @@ impl<'a> BulkLoad<'a> {
         }
         rate_limits::restore_rate_limits(&active.fenced, manifest, &self.selection.spaces, true).await?;
         spaces::restrict_open_spaces(active, &self.selection.spaces).await?;
+        let target = active.run.target(&active.client, RestoreGap::default());
+        if let Some(schedules) = self.returning_schedules() {
+            let space = SpaceJson { name: access::SPACE.to_owned(), id: u32::MAX, ..SpaceJson::default() };
+            spaces::create_missing_spaces(active, manifest, &[space]).await?;
+            retry_while_full(self.options.timeout, || schedules.store_waiting(&target)).await?;
+        }
         if self.contents.rules.names().contains(TOKENS.name) {
-            let target = active.run.target(&active.client, RestoreGap::default());
             let store = || self.contents.tokens.store_inactive(&target, SystemClock.now_ms(), observer);
             retry_while_full(self.options.timeout, store).await?;
         }

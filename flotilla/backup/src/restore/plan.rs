@@ -9,18 +9,22 @@ use super::options::{RestoreOptions, RestorePreviewReport};
 use super::origin::find_foreign_origin;
 use super::parts::{PartRestore, describe_undo};
 use super::point::find_source;
-use super::rate_limits::connect_unlimited;
 use super::revisions::RevisionPlan;
 use super::selection::{LoadScope, LoadSelection, occupied_error, require_datasets};
-use crate::automation::rules::RestoredRules;
+use crate::automation::pauses::BACKUP_PRUNING;
+use crate::automation::rules::{PAUSED_MEANWHILE, RestoredRules};
+use crate::automation::schedules::BACKUP_SCHEDULES;
 use crate::cluster::admin::fetch_level;
-use crate::cluster::connector::Context;
+use crate::cluster::connector::{Context, connect_unlimited};
+use crate::cluster::space_list::fetch_latest_spaces;
 use crate::error::Error;
 use crate::format::manifest::StoredBackup;
 use crate::observer::Question;
 use crate::points::lookup::open_named_backup;
 use client::Client;
-use proto::FormatLevel;
+use kvserver::service::AccessJson;
+use proto::{CLIENTS_PAUSE, FormatLevel};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// See the module.
 pub(super) struct PlannedRestore<'a> {
@@ -37,6 +41,8 @@ pub(super) struct PlannedRestore<'a> {
     scope: LoadScope,
     /// The rules that return with either part.
     rules: RestoredRules,
+    /// The name and id of the backup's cluster, unless it is this one.
+    foreign_origin: Option<String>,
 }
 
 impl<'a> PlannedRestore<'a> {
@@ -81,15 +87,56 @@ impl<'a> PlannedRestore<'a> {
         if let Some(selection) = scope.to_selection(options, &manifest.spaces) {
             let prepared = BulkLoad::prepare(context, options, &client, chain.clone(), selection).await?;
             rules.extend(&prepared.contents.rules);
+            if let Some(schedules) = prepared.returning_schedules().and_then(|it| it.describe()) {
+                rules.add(&BACKUP_SCHEDULES, &schedules);
+            }
             load = Some(prepared);
         }
         let revisions = RevisionPlan::new(options, manifest, context, &client).await?;
-        Ok(Self { context, options, client, chain, resumed, load, parts, revisions, scope, rules })
+        let foreign_origin = find_foreign_origin(&chain[0], &client, context).await?;
+        Ok(Self {
+            context,
+            options,
+            client,
+            chain,
+            resumed,
+            load,
+            parts,
+            revisions,
+            scope,
+            rules,
+            foreign_origin,
+        })
     }
 
     /// Whether it loads the whole backup into an empty cluster.
     pub(super) fn loads_whole_backup(&self) -> bool {
         self.load.as_ref().is_some_and(|load| load.selection.is_whole)
+    }
+
+    fn makes_new_cluster(&self) -> bool {
+        self.load.as_ref().is_some_and(BulkLoad::is_new_cluster)
+    }
+
+    /// Whether the returning rules wait for `flotilla cluster take-over`. Another cluster may still be running them, and a new one
+    /// gets tokens that may have been revoked since.
+    fn waits_for_take_over(&self) -> bool {
+        self.options.paused || self.foreign_origin.is_some() || self.makes_new_cluster()
+    }
+
+    /// Those of the `paused` automations that stay so when the restore has ended.
+    pub(super) fn held_automations(&self, paused: &BTreeSet<String>) -> BTreeSet<String> {
+        let is_held = |name: &&String| match name.as_str() {
+            CLIENTS_PAUSE => false,
+            BACKUP_PRUNING => self.options.paused,
+            _ => self.waits_for_take_over(),
+        };
+        paused.iter().filter(is_held).cloned().collect()
+    }
+
+    /// Whether it may take back a client's write, which a copy under a new name does not.
+    pub(super) fn may_undo_writes(&self) -> bool {
+        self.options.selectors.new_name.is_none() || self.overwrites_items()
     }
 
     /// Tells the operator what will happen.
@@ -103,15 +150,21 @@ impl<'a> PlannedRestore<'a> {
             text.push_str(&format!("{}  in all: {}\n", comparison.describe_counts(), comparison.totals()));
         }
         text.push_str(self.revisions.describe());
-        text.push_str(&self.rules.describe(true));
+        text.push_str(&self.rules.describe(match self.waits_for_take_over() {
+            true => "These rules return, and their automations wait for `flotilla cluster take-over`:",
+            false => PAUSED_MEANWHILE,
+        }));
         observer.note(&text);
-        if self.overwrites_items() {
+        if !self.overwrites_items() {
+            return Ok(());
+        }
+        if self.resumed.is_none() {
             observer.note(&describe_undo(self.context, manifest.taken_ms).await?);
-            if let Some(origin) = find_foreign_origin(&self.chain[0], &self.client, self.context).await? {
-                observer.warn(&format!(
-                    "this is a backup of another cluster, {origin}: its data replaces this cluster's"
-                ));
-            }
+        }
+        if let Some(origin) = &self.foreign_origin {
+            observer.warn(&format!(
+                "this is a backup of another cluster, {origin}: its data replaces this cluster's"
+            ));
         }
         Ok(())
     }
@@ -123,17 +176,36 @@ impl<'a> PlannedRestore<'a> {
         if self.options.replaces || self.overwrites_items() || discards_history {
             self.context.observer.confirm(Question::ReplaceData).await?;
         }
+        // The first S3 key that the cluster issues shuts the backup's signing key out for good.
+        let omits_key = self.chain[0].manifest.recovery_key.is_some() && self.options.recovery_key.is_none();
+        if omits_key && self.makes_new_cluster() && self.resumed.is_none() {
+            self.context.observer.confirm(Question::OmitSigningKey).await?;
+        }
         Ok(())
     }
 
     /// What later runs must know of this plan.
-    pub(super) fn to_intent(&self) -> RestoreIntent {
-        RestoreIntent {
+    pub(super) async fn to_intent(&self) -> Result<RestoreIntent, Error> {
+        let mut paused = self.rules.names();
+        paused.extend(self.loads_whole_backup().then(|| CLIENTS_PAUSE.to_owned()));
+        Ok(RestoreIntent {
             load: self.scope.clone(),
-            paused: self.rules.names(),
+            paused,
+            closed: self.find_spaces_to_close().await?,
             at: self.options.at.clone(),
             command: self.options.resume_command(&self.chain[0].folder),
-        }
+        })
+    }
+
+    /// The users' spaces that are loaded while the cluster serves, each with its access mode afterwards.
+    async fn find_spaces_to_close(&self) -> Result<BTreeMap<String, AccessJson>, Error> {
+        let Some(load) = self.load.as_ref().filter(|load| !load.selection.is_whole) else {
+            return Ok(BTreeMap::new());
+        };
+        let existing = fetch_latest_spaces(&self.client, self.context).await?;
+        let loaded = load.selection.spaces.iter().filter(|space| !proto::is_own_space(&space.name));
+        let modes = loaded.map(|space| existing.iter().find(|it| it.name == space.name).unwrap_or(space));
+        Ok(modes.map(|space| (space.name.clone(), space.access)).collect())
     }
 
     /// Lists the plan item by item. That takes a listing of the loaded datasets, which a real run does without.

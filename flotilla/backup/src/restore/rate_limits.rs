@@ -1,30 +1,12 @@
-//! Keeps rate limits from slowing a restore, and brings those of the backup into the cluster.
+//! Brings the backup's rate limits into the cluster.
 
 use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT, fetch_limits};
 use crate::cluster::connector::{AdminCall, Context};
 use crate::error::Error;
 use crate::format::manifest::BackupManifest;
-use client::Client;
 use kvserver::service::{RateLimitsJson, SpaceJson};
 use proto::RateLimitSubject;
 use serde_json::json;
-use std::time::Duration;
-
-/// A client that no limit or access mode applies to: it has an admin's token, or else nodes believe its marks.
-pub(super) async fn connect_unlimited(context: &Context, timeout: Duration) -> Result<Client, Error> {
-    let credentials = context
-        .connector
-        .connect(timeout)
-        .await?
-        .credentials()
-        .clone()
-        .mark_as_node_service()
-        .mark_as_restore();
-    Ok(Client::builder()
-        .config(client::Config { credentials, ..context.connector.client_config(timeout)? })
-        .connect()
-        .await?)
-}
 
 /// Sets the limits of the `restored` spaces under their new names, and of the tokens if those are restored. A whole backup also
 /// brings the limits of spaces that did not exist yet. A limit that the cluster has already stays.

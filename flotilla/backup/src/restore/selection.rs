@@ -18,7 +18,7 @@ use crate::node_keys::NodeKeyFilter;
 use client::{Client, Consistency, Range};
 use futures_util::{StreamExt, stream};
 use kvserver::service::SpaceJson;
-use proto::is_space_name;
+use proto::{DEFAULT_SPACE, is_space_name};
 use serde::{Deserialize, Serialize};
 use service_host::dataset::{DatasetKind, ItemFilter};
 use service_host::{RESTORE_SPACE, chunks};
@@ -143,7 +143,10 @@ impl LoadSelection {
             return Some(Self { spaces, trees: BTreeSet::new(), is_whole: true });
         }
         let roles = SpaceRoles::new(dataset_kinds());
-        let is_users = |name: &str| is_space_name(name) && matches!(roles.role_of(name), SpaceRole::User);
+        // A space is closed while it is loaded, which `default` cannot be.
+        let is_users = |name: &str| {
+            name != DEFAULT_SPACE && is_space_name(name) && matches!(roles.role_of(name), SpaceRole::User)
+        };
         let mut spaces = Vec::new();
         for name in options.whole_datasets(SpaceKind::NAME) {
             let space = all.iter().find(|space| space.name == name)?;
@@ -177,7 +180,7 @@ impl LoadSelection {
     /// Whole lines for the plan.
     pub(super) fn describe(&self) -> String {
         if self.is_whole {
-            return "  the cluster is empty, and gets the whole backup\n".to_owned();
+            return "  the cluster is empty, and is offline until it has the whole backup\n".to_owned();
         }
         let spaces = self.spaces.iter().filter(|space| !TREE_SPACES.contains(&space.name.as_str()));
         let spaces = spaces.map(|SpaceJson { name, .. }| match is_merged_space(name) {

@@ -14,8 +14,9 @@ use crate::error::Error;
 use crate::format::manifest::BackupManifest;
 use crate::kinds::find_space_id;
 use client::Client;
-use kvserver::service::{MapChangeResponseJson, NewSpaceJson, SpaceChangeJson, SpaceJson};
+use kvserver::service::{AccessJson, MapChangeResponseJson, NewSpaceJson, SpaceChangeJson, SpaceJson};
 use serde_json::json;
+use std::collections::BTreeMap;
 
 /// Creates those of the `wanted` spaces that are missing. Each has its id and rules in the backup, and its name in the cluster.
 pub(super) async fn create_missing_spaces(
@@ -30,6 +31,32 @@ pub(super) async fn create_missing_spaces(
     restore_rate_limits(fenced, manifest, &missing, false).await?;
     for space in &missing {
         create_space(fenced, client, space).await?;
+    }
+    Ok(())
+}
+
+/// Closes these of the `loaded` spaces to clients, and creates those that are missing.
+pub(super) async fn close_spaces(
+    active: &ActiveRestore,
+    manifest: &BackupManifest,
+    loaded: &[SpaceJson],
+    names: &BTreeMap<String, AccessJson>,
+) -> Result<(), Error> {
+    let closing = loaded.iter().filter(|space| names.contains_key(&space.name));
+    let closed =
+        Vec::from_iter(closing.map(|space| SpaceJson { access: AccessJson::Closed, ..space.clone() }));
+    create_missing_spaces(active, manifest, &closed).await?;
+    set_access_modes(active, names.keys().map(|name| (name, &AccessJson::Closed))).await
+}
+
+/// Changes nothing else of the spaces.
+pub(super) async fn set_access_modes(
+    active: &ActiveRestore,
+    modes: impl IntoIterator<Item = (&String, &AccessJson)>,
+) -> Result<(), Error> {
+    let admin = AdminClient::new(&active.fenced, DEFAULT_TIMEOUT);
+    for (name, access) in modes {
+        admin.send(&AdminCall::put(format!("/v1/spaces/{name}"), json!({"access": access}))).await?;
     }
     Ok(())
 }
@@ -105,9 +132,9 @@ pub(super) async fn remove_restore_space(
 
 pub(super) fn warn_of_unfinished_restore(context: &Context) {
     context.observer.warn(&format!(
-        "no restore point or backup is taken while a restore is unfinished: if it cannot be resumed, run `flotilla space delete {} \
-         --yes`. Old backups and points then pile up, so that you can still go back, until you run `flotilla automation resume \
-         {BACKUP_PRUNING}`; `flotilla automation list` shows what else is paused",
+        "no backup is taken while a restore is unfinished, and what it loads stays closed to clients: if it cannot be resumed, run \
+         `flotilla space delete {} --yes`. Old backups and points then pile up, so that you can still go back, until you run \
+         `flotilla automation resume {BACKUP_PRUNING}`; `flotilla automation list` shows what else is paused",
         checkpoint::SPACE
     ));
 }

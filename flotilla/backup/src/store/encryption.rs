@@ -19,6 +19,12 @@ use std::io;
 use std::num::NonZeroU32;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+/// The variable that holds the passphrase.
+pub const PASSPHRASE_VARIABLE: &str = "FLOTILLA_BACKUP_PASSPHRASE";
+
+/// The variable that names a file with the passphrase.
+pub const PASSPHRASE_FILE_VARIABLE: &str = "FLOTILLA_BACKUP_PASSPHRASE_FILE";
+
 /// The plaintext of a full segment, and its size in the file.
 pub(crate) const SEGMENT_BYTES: usize = 64 << 10;
 pub(crate) const SEALED_SEGMENT_BYTES: usize = SEGMENT_BYTES + 16;

@@ -3,15 +3,13 @@
 use crate::commands::backup_error::into_failure;
 use crate::commands::observer::TerminalObserver;
 use common::text::read_text_file;
-use flotilla_backup::{BackupPath, S3_VARIABLES};
+use flotilla_backup::{BackupPath, PASSPHRASE_FILE_VARIABLE, PASSPHRASE_VARIABLE, S3_VARIABLES};
 use service_cli::Failure;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 const PASSPHRASE_BYTES_MAX: usize = 4 << 10;
-const PASSPHRASE_FILE: &str = "FLOTILLA_BACKUP_PASSPHRASE_FILE";
-const PASSPHRASE: &str = "FLOTILLA_BACKUP_PASSPHRASE";
 
 static ENVIRONMENT: OnceLock<BTreeMap<&str, String>> = OnceLock::new();
 
@@ -27,7 +25,7 @@ pub(crate) struct StorageArgs {
 impl StorageArgs {
     /// Takes the variables of this process from `main`.
     pub(crate) fn load_environment(read: impl Fn(&str) -> Option<String>) {
-        let names = S3_VARIABLES.into_iter().chain([PASSPHRASE, PASSPHRASE_FILE]);
+        let names = S3_VARIABLES.into_iter().chain([PASSPHRASE_VARIABLE, PASSPHRASE_FILE_VARIABLE]);
         ENVIRONMENT.get_or_init(|| names.filter_map(|name| Some((name, read(name)?))).collect());
     }
 
@@ -38,8 +36,8 @@ impl StorageArgs {
     }
 
     fn read_passphrase(&self) -> Result<Option<String>, Failure> {
-        let file = self.passphrase_file.as_deref().or(variable(PASSPHRASE_FILE).map(Path::new));
-        let text = match (file, variable(PASSPHRASE)) {
+        let file = self.passphrase_file.as_deref().or(variable(PASSPHRASE_FILE_VARIABLE).map(Path::new));
+        let text = match (file, variable(PASSPHRASE_VARIABLE)) {
             (Some(file), _) => read_text_file(file, PASSPHRASE_BYTES_MAX).map_err(|error| {
                 Failure::Usage(format!("cannot read the passphrase in \"{}\": {error}", file.display()))
             })?,

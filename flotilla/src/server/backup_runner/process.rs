@@ -2,7 +2,7 @@
 
 use crate::server::config::{BackupConfig, Config};
 use crate::server::reexec::own_program;
-use flotilla_backup::node_free_bytes_min;
+use flotilla_backup::{PASSPHRASE_FILE_VARIABLE, PASSPHRASE_VARIABLE, node_free_bytes_min};
 use kvserver::NodeApi;
 use proto::NodeId;
 use serde_json::Value;
@@ -82,6 +82,15 @@ impl BackupLauncher {
         add_file_flag(&mut command, "--token-file", &self.settings.token_file);
         add_file_flag(&mut command, "--passphrase-file", &self.settings.passphrase_file);
         Ok((command, folder))
+    }
+
+    /// Whether a child gets a passphrase, from the settings or from a variable.
+    pub(crate) fn has_passphrase(&self) -> bool {
+        // With an unreadable file, every backup fails and says so.
+        let variables = self.settings.read_variables().unwrap_or_default();
+        let is_set = |name: &&str| variables.contains_key(*name) || std::env::var_os(name).is_some();
+        !self.settings.passphrase_file.as_os_str().is_empty()
+            || [PASSPHRASE_FILE_VARIABLE, PASSPHRASE_VARIABLE].iter().any(is_set)
     }
 
     /// The space that a child must leave on the node's disk.

@@ -178,7 +178,11 @@ struct BackupRecordJson {
 async fn get_status(context: RequestContext<'_>) -> Result<Response, Problem> {
     context.server.request_deadline(&context.parse_query()?)?;
     let node = &context.server.service;
-    Ok(json_response(&BackupStatusJson::new(&node.attributes().backups, node.majority_time_ms())))
+    Ok(json_response(&BackupStatusJson::new(
+        &node.attributes().backups,
+        node.encrypts_backups(),
+        node.majority_time_ms(),
+    )))
 }
 
 async fn record_backup(mut context: RequestContext<'_>) -> Result<Response, Problem> {

@@ -36,6 +36,7 @@ async fn check_liveness(context: RequestContext<'_>) -> Result<Response, Problem
 
 async fn check_readiness(context: RequestContext<'_>) -> Result<Response, Problem> {
     context.parse_query()?;
+    context.require_online_for_readiness()?;
     match context.server.reader.read_on_blocking_thread(|node| node.readiness()).await {
         Ok(()) => Ok(response::response_with_body("text/plain", "ready\n")),
         Err(missing) => Err(Error::new(Code::Unavailable, missing).into()),

@@ -156,6 +156,7 @@ async fn admit_and_handle<T: HandlerOutput>(
     {
         return denial_response(&context, permission, denial);
     }
+    context.require_online_for(permission)?;
     context.admit_service_request(permission)?;
     context.body.require_valid_token(&server.authenticator, &context.caller);
     let full = || Error::new(Code::Overloaded, "requests in flight have reached their limit");

@@ -28,6 +28,9 @@ pub struct BackupStatusJson {
     pub failures: u32,
     /// The node and the error of the last of these.
     pub last_failure: Option<String>,
+    /// Whether this node has a passphrase for scheduled backups and restore points; absent before 0.1.6.
+    #[serde(default)]
+    pub is_encrypted: Option<bool>,
 }
 
 /// Where and how often the nodes take backups.
@@ -47,24 +50,28 @@ pub struct BackupScheduleJson {
     pub without_files: bool,
 }
 
+impl From<BackupSchedule> for BackupScheduleJson {
+    fn from(schedule: BackupSchedule) -> Self {
+        let BackupSchedule { destination, interval_ms, offset_ms, keep, without_files, .. } = schedule;
+        Self { destination, interval_ms, offset_ms, keep, without_files }
+    }
+}
+
 impl BackupStatusJson {
     /// The route that serves it.
     pub const PATH: &str = "/v1/cluster/backups";
 
-    pub(crate) fn new(state: &BackupState, now_ms: u64) -> Self {
-        let schedule = state.schedule.clone().map(|schedule| {
-            let BackupSchedule { destination, interval_ms, offset_ms, keep, without_files, .. } = schedule;
-            BackupScheduleJson { destination, interval_ms, offset_ms, keep, without_files }
-        });
+    pub(crate) fn new(state: &BackupState, is_encrypted: bool, now_ms: u64) -> Self {
         Self {
             last_good: state.last_good.as_ref().map(|good| good.location.clone()),
             age_ms: state.age_ms(now_ms),
             is_overdue: state.age_ms(now_ms) > Some(age_limit_ms(state)),
-            schedule,
+            schedule: state.schedule.clone().map(BackupScheduleJson::from),
             due_in_ms: state.due_in_ms(now_ms),
             running_on: state.running.map(|run| run.node.0),
             failures: state.failures,
             last_failure: state.last_failure.as_ref().map(|(node, error)| format!("{node}: {error}")),
+            is_encrypted: Some(is_encrypted),
         }
     }
 }

@@ -39,6 +39,13 @@ pub struct RestorePointScheduleJson {
     pub without_files: bool,
 }
 
+impl From<RestorePointSchedule> for RestorePointScheduleJson {
+    fn from(schedule: RestorePointSchedule) -> Self {
+        let RestorePointSchedule { destination, interval_ms, keep, without_files, .. } = schedule;
+        Self { destination, interval_ms, keep, without_files }
+    }
+}
+
 impl RestorePointStatusJson {
     /// The route that serves it.
     pub const PATH: &str = "/v1/cluster/restore-points";
@@ -49,10 +56,7 @@ impl RestorePointStatusJson {
             age_ms,
             is_overdue: state.age_limit_ms().is_some_and(|limit_ms| age_ms > Some(limit_ms)),
             last_point: state.last_point.map(|point| point.location),
-            schedule: state.schedule.map(|schedule| {
-                let RestorePointSchedule { destination, interval_ms, keep, without_files, .. } = schedule;
-                RestorePointScheduleJson { destination, interval_ms, keep, without_files }
-            }),
+            schedule: state.schedule.map(RestorePointScheduleJson::from),
             running_on: state.recorder.map(|node| node.0),
             last_error: state.last_error.map(|(node, error)| match node {
                 Some(node) => format!("{node}: {error}"),

@@ -27,6 +27,9 @@ pub enum Right {
     Admin,
 }
 
+/// The name of the pause that keeps a cluster *offline* while a restore loads it: the nodes serve its data to no client.
+pub const CLIENTS_PAUSE: &str = "clients";
+
 /// The access that a space grants callers to its keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum SpaceAccessMode {

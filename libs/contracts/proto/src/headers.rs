@@ -5,5 +5,5 @@
 pub const PROGRAM_HEADER: &str = "sec-flotilla";
 
 /// `flotilla restore` sends this header, with any value. While a restore is unfinished, it exempts an admin's request from the limits
-/// and the access mode of spaces.
+/// and the access mode of spaces. With it, `/readyz` ignores that the cluster is [offline](crate::CLIENTS_PAUSE).
 pub const RESTORE_HEADER: &str = "sec-flotilla-restore";

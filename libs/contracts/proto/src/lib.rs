@@ -54,7 +54,7 @@ mod transaction_status;
 
 #[doc(hidden)]
 pub use access::SIGNING_KEY_NAME;
-pub use access::{Caller, Right, SpaceAccessMode, permit};
+pub use access::{CLIENTS_PAUSE, Caller, Right, SpaceAccessMode, permit};
 pub use address::{split_address, strip_url_scheme};
 pub use batch::{BatchReply, BatchRequest, Consistency, Item};
 pub use cluster_id::ClusterId;
@@ -97,8 +97,8 @@ pub use shard::{
     SHARDS_DEFAULT, SHARDS_MAX, ShardSet, hashed_part, keys_of_shards, shard_of, shard_of_prefix,
 };
 pub use space::{
-    DEFAULT_SPACE, GroupKnownSpaces, SPACE_NAME_BYTES_MAX, SPACES_MAX, Space, SpaceChange, SpaceLimits,
-    SpaceLookupStatus, Spaces, USER_SPACES_MAX, is_own_space, is_space_name,
+    DEFAULT_SPACE, GroupKnownSpaces, RESTORE_SPACE, SPACE_NAME_BYTES_MAX, SPACES_MAX, Space, SpaceChange,
+    SpaceLimits, SpaceLookupStatus, Spaces, USER_SPACES_MAX, is_own_space, is_space_name,
 };
 pub use token::{ParseWriteTokenError, WriteToken};
 pub use transaction::{

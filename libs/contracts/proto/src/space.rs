@@ -41,6 +41,9 @@ const UNPREFIXED_OWN_SPACES: [&str; 16] = [
 /// The name of [`SpaceId::DEFAULT`].
 pub const DEFAULT_SPACE: &str = "default";
 
+/// The space that exists while `flotilla restore` is unfinished.
+pub const RESTORE_SPACE: &str = "flotilla-restore";
+
 /// The longest name of a space, in bytes.
 pub const SPACE_NAME_BYTES_MAX: usize = 64;
 

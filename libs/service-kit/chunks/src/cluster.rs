@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// The space that exists while a restore is unfinished, and blobs may therefore lack their chunks and their owners. Removing it
 /// abandons the restore.
-pub const RESTORE_SPACE: &str = "flotilla-restore";
+pub use proto::RESTORE_SPACE;
 
 /// The copies of each chunk in a cluster that has no other replication factor.
 pub(crate) const REPLICAS_DEFAULT: usize = 3;

@@ -70,7 +70,7 @@ pub enum PauseReason {
     Restore,
     /// A give-up has not finished.
     GiveUp,
-    /// An operator must review its rules.
+    /// An operator must review its rules, which a restore or a give-up has brought back.
     Review,
 }
 
@@ -79,7 +79,7 @@ impl fmt::Display for PauseReason {
         f.write_str(match self {
             Self::Restore => "a restore has not finished",
             Self::GiveUp => "a give-up has not finished",
-            Self::Review => "it awaits review after a restore or a give-up",
+            Self::Review => "it waits for `flotilla cluster take-over`",
         })
     }
 }
@@ -159,12 +159,12 @@ impl AutomationPauses {
         store.change(expected_epoch, add, remove, deadline).await
     }
 
-    /// Completes once [`is_paused`](Self::is_paused) is as wanted.
-    pub(crate) async fn wait_until(&self, automation: &Automation, is_paused: bool) {
+    /// Completes once the automation `name` is paused or not, as wanted.
+    pub(crate) async fn wait_until(&self, name: &str, is_paused: bool) {
         loop {
             let changed = self.store.as_ref().map(|store| store.changed());
             match changed {
-                _ if self.is_paused(automation) == is_paused => return,
+                _ if self.list().contains(name) == is_paused => return,
                 Some(changed) => changed.await,
                 None => std::future::pending::<()>().await,
             }

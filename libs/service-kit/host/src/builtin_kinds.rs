@@ -86,8 +86,13 @@ fn pause_finding(AutomationPause { name, reason }: AutomationPause) -> DataFindi
     let advice = match reason {
         PauseReason::Restore => format!("finish the restore, or abandon it and run {resume}"),
         PauseReason::GiveUp => "finish `flotilla group give-up`".to_owned(),
-        PauseReason::Review => format!("check that its rules are still right, then run {resume}"),
+        PauseReason::Review => {
+            format!("that command lists the rules before it starts them; {resume} starts only these")
+        }
     };
+    if name == proto::CLIENTS_PAUSE {
+        return DataFinding::warning(format!("the cluster is offline, because {reason}"), advice);
+    }
     DataFinding::warning(format!("the automation {name} is paused, because {reason}"), advice)
 }
 

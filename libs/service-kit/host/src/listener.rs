@@ -19,7 +19,7 @@ use common::refusals::RefusalKind;
 use common::task::SpawnBoxed;
 use futures_util::future::BoxFuture;
 use http_routes::RoutePermission;
-use proto::Right;
+use proto::{CLIENTS_PAUSE, Right};
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
@@ -318,12 +318,12 @@ impl Listener {
             (ProtocolHandler::Tcp(serve), BoundSocket::Tcp(listener)) => tokio::select! {
                 biased;
                 () = stopping => {}
-                failed = visit.accept_unless_cut_off(listener, address, serve, &mut visitors) => match failed? {},
+                failed = visit.accept_while_in_service(listener, address, serve, &mut visitors) => match failed? {},
             },
             (ProtocolHandler::Udp(serve), BoundSocket::Udp(socket)) => tokio::select! {
                 biased;
                 () = stopping => {}
-                () = visit.receive_loop(socket.into(), serve, &mut visitors) => {}
+                () = visit.receive_while_online(socket.into(), serve, &mut visitors) => {}
             },
             _ => unreachable!("a listener opens a socket of its own protocol"),
         }
@@ -353,23 +353,31 @@ struct ListenerContext {
 }
 
 impl ListenerContext {
-    /// Accepts connections, except while the node is cut off. The port is closed then: only a refused connection makes every
-    /// client, resolver library and health check try the next address.
-    async fn accept_unless_cut_off(
+    /// Accepts connections, except while the node is cut off or the cluster is offline. The port is closed then: only a refused
+    /// connection makes every client, resolver library and health check try the next address.
+    async fn accept_while_in_service(
         &self,
         mut listener: Box<dyn StreamListener>,
         address: SocketAddr,
         serve: &Arc<Serve<Connection>>,
         visitors: &mut JoinSet<()>,
     ) -> Result<Infallible, Failure> {
+        let pauses = self.host.automation_pauses();
+        let closes_when_cut_off = self.when_cut_off == CutOffAction::ClosePortAndConnections;
         loop {
-            tokio::select! {
+            let is_offline = tokio::select! {
                 biased;
-                () = self.host.cut_off(), if self.when_cut_off == CutOffAction::ClosePortAndConnections => {}
-                () = self.accept_loop(listener, serve, visitors) => {}
-            }
+                () = self.host.cut_off(), if closes_when_cut_off => false,
+                () = pauses.wait_until(CLIENTS_PAUSE, true) => true,
+                () = self.accept_loop(listener, serve, visitors) => false,
+            };
             self.part.set_state(PartState::Waiting);
-            self.host.cut_off_signal().wait_until(false).await;
+            if is_offline {
+                visitors.shutdown().await;
+                pauses.wait_until(CLIENTS_PAUSE, false).await;
+            } else {
+                self.host.cut_off_signal().wait_until(false).await;
+            }
             let reopened = self.host.sockets().listen_tcp(&address.to_string()).await;
             listener = reopened.map_err(|error| format!("cannot listen on {address} again: {error}"))?;
             self.part.set_listening(address);
@@ -404,6 +412,24 @@ impl ListenerContext {
                 }
             }
             while visitors.try_join_next().is_some() {}
+        }
+    }
+
+    /// Receives datagrams, except while the cluster is offline. They then wait in the socket, as far as it has room.
+    async fn receive_while_online(
+        &self,
+        socket: Arc<dyn DatagramSocket>,
+        serve: &Arc<Serve<Datagram>>,
+        visitors: &mut JoinSet<()>,
+    ) {
+        let pauses = self.host.automation_pauses();
+        loop {
+            tokio::select! {
+                biased;
+                () = pauses.wait_until(CLIENTS_PAUSE, true) => {}
+                () = self.receive_loop(socket.clone(), serve, visitors) => {}
+            }
+            pauses.wait_until(CLIENTS_PAUSE, false).await;
         }
     }
 

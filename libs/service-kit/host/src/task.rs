@@ -171,12 +171,12 @@ impl Task {
             if pauses.begin_check(automation).may_act().await {
                 tokio::select! {
                     biased;
-                    () = pauses.wait_until(automation, true) => {}
+                    () = pauses.wait_until(automation.name, true) => {}
                     ended = (self.run)(host.clone()) => return ended,
                 }
             }
             part.set_state(PartState::Paused);
-            pauses.wait_until(automation, false).await;
+            pauses.wait_until(automation.name, false).await;
             part.set_state(PartState::Running);
         }
     }

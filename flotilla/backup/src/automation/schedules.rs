@@ -1,0 +1,114 @@
+//! The schedules of backups and restore points, on their way from a cluster to its successor.
+//!
+//! The controller has them, so they are not among a backup's keys: its manifest records them. A restore into a new cluster stores
+//! them in one key, where nothing runs them. The take-over gives them to the controller.
+
+use crate::cluster::admin::AdminClient;
+use crate::cluster::connector::AdminCall;
+use crate::error::Error;
+use client::Client;
+use common::units::format_duration_ms;
+use kvserver::service::{
+    BackupScheduleJson, BackupStatusJson, RestorePointScheduleJson, RestorePointStatusJson,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use service_host::{Automation, RestoreTarget};
+use service_recipes::{from_json, missing_space_as_empty, to_json};
+use shardctrler::ClusterAttributes;
+
+const KEY: &str = "waiting-schedules";
+
+/// The schedules that wait in a restored cluster.
+pub(crate) const BACKUP_SCHEDULES: Automation = Automation::new("backup-schedules", access::SPACE, KEY)
+    .described_by(|_, value| from_json::<BackupSchedules>(value)?.describe());
+
+/// See the module.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BackupSchedules {
+    backups: Option<BackupScheduleJson>,
+    restore_points: Option<RestorePointScheduleJson>,
+    /// Whether the nodes had a passphrase for them; `None` if that is unknown.
+    is_encrypted: Option<bool>,
+}
+
+impl BackupSchedules {
+    /// Those of a running cluster; none if it runs a release without schedules.
+    pub(crate) async fn fetch(admin: &AdminClient) -> Result<Self, Error> {
+        let backups: Option<BackupStatusJson> =
+            admin.fetch_if_served(AdminCall::get(BackupStatusJson::PATH)).await?;
+        let points: Option<RestorePointStatusJson> =
+            admin.fetch_if_served(AdminCall::get(RestorePointStatusJson::PATH)).await?;
+        Ok(Self {
+            is_encrypted: backups.as_ref().and_then(|status| status.is_encrypted),
+            backups: backups.and_then(|status| status.schedule),
+            restore_points: points.and_then(|status| status.schedule),
+        })
+    }
+
+    /// Those in the map of a stopped cluster.
+    pub(crate) fn from_attributes(attributes: &ClusterAttributes) -> Self {
+        Self {
+            backups: attributes.backups.schedule.clone().map(Into::into),
+            restore_points: attributes.restore_points.schedule.clone().map(Into::into),
+            is_encrypted: None,
+        }
+    }
+
+    /// `None` without any schedule.
+    pub(crate) fn into_nonempty(self) -> Option<Self> {
+        (self.backups.is_some() || self.restore_points.is_some()).then_some(self)
+    }
+
+    /// One line; `None` without any schedule.
+    pub(crate) fn describe(&self) -> Option<String> {
+        let describe = |what: &str, interval_ms: u64, destination: &str| {
+            format!("{what} every {} to {destination}", format_duration_ms(interval_ms))
+        };
+        let backups = self.backups.iter().map(|it| describe("backups", it.interval_ms, &it.destination));
+        let points = self.restore_points.iter();
+        let points = points.map(|it| describe("restore points", it.interval_ms, &it.destination));
+        backups.chain(points).reduce(|first, second| format!("{first}, and {second}"))
+    }
+
+    /// Stores them for [`start_waiting_schedules`]. The space of tokens must exist.
+    pub(crate) async fn store_waiting(&self, target: &RestoreTarget) -> Result<(), Error> {
+        let put = target.client.space(access::SPACE).transaction().put(KEY, to_json(self));
+        match target.fenced(put).commit().await?.held {
+            true => Ok(()),
+            false => Err(Error::Failed("another command has taken the restore over".to_owned())),
+        }
+    }
+}
+
+/// Gives the controller the waiting schedules, except where it has its own by now. It can be repeated.
+///
+/// They write to a subfolder named after this cluster's id, and so delete none of the original's backups.
+///
+/// # Errors
+/// Also if they would write in the clear what the original may have encrypted.
+pub(super) async fn start_waiting_schedules(admin: &AdminClient, client: &Client) -> Result<(), Error> {
+    let client = client.space(access::SPACE);
+    let Some(stored) = missing_space_as_empty(client.get(KEY).await)? else { return Ok(()) };
+    let waiting: BackupSchedules = from_json(&stored.bytes).ok_or_else(|| {
+        Error::Failed(format!("the key {KEY} in the space {} is unreadable", access::SPACE))
+    })?;
+    let own = BackupSchedules::fetch(admin).await?;
+    let backups = waiting.backups.filter(|_| own.backups.is_none());
+    let points = waiting.restore_points.filter(|_| own.restore_points.is_none());
+    let mut changes = Vec::from_iter(backups.map(|it| AdminCall::put(BackupScheduleJson::PATH, json!(it))));
+    changes.extend(points.map(|it| AdminCall::put(RestorePointScheduleJson::PATH, json!(it))));
+    if !changes.is_empty() && waiting.is_encrypted != Some(false) && own.is_encrypted != Some(true) {
+        return Err(Error::Failed(
+            "the original may have encrypted its backups, and these nodes have no passphrase: give them \
+             backup.passphrase_file, or create the schedules yourself with `flotilla backup schedule create` and `flotilla \
+             restore-point schedule create`"
+                .to_owned(),
+        ));
+    }
+    for change in &changes {
+        admin.send(change).await?;
+    }
+    client.transaction().delete(KEY).commit().await?;
+    Ok(())
+}
