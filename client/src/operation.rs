@@ -200,7 +200,7 @@ pub(crate) fn copy_to_bytes(bytes: impl AsRef<[u8]>) -> Bytes {
 pub struct Value {
     /// The bytes.
     pub bytes: Bytes,
-    /// The key's version, from 1.
+    /// The key's version, at least 1.
     pub version: Version,
     /// The shard's revision at the key's last change.
     pub revision: Revision,
@@ -219,7 +219,7 @@ impl Value {
 /// A write that took effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Written {
-    /// The key's version after the write; 1 if the write created the key.
+    /// The key's version after the write. [`Version::is_first`] tells whether the write created the key.
     pub version: Version,
     /// The shard's revision after the write.
     pub revision: Revision,
@@ -233,7 +233,7 @@ pub struct Written {
 pub struct Counted {
     /// The sum.
     pub value: i64,
-    /// The key's version after the write; 1 if the write created the key.
+    /// The key's version after the write. [`Version::is_first`] tells whether the write created the key.
     pub version: Version,
     /// The shard's revision after the write.
     pub revision: Revision,

@@ -4,7 +4,7 @@ pub use kvserver_machine::{
     BackupRecord, CopyResumePoint, DeferredFreeQueue, EXPORT_BYTES_MAX, KeyEventKind, KeyExpiry, KvMachine,
     RecreatedEntry, SHARD_COPIES_MAX, ScanParams, ShardCopyEnded, ShardCopyRefused, ShardCopyStep,
     ShardKeyEvent, ShardSummary, SpaceUsage, StoreUsage, TransactionRecoveryTask, backup_records,
-    highest_revision, restored_version, revision_floor, shard_revisions,
+    highest_revision, revision_floor, shard_revisions,
 };
 
 #[doc(hidden)]

@@ -2,6 +2,7 @@
 
 use super::audit;
 use super::copy::{CopyPositionInShard, CopyTracker};
+use super::first_version::note_deletion;
 use super::key_expiry::clear_key_expiry;
 use super::outcome::WriteOutcome;
 use super::shard::Shard;
@@ -34,6 +35,9 @@ pub(super) fn write_key(
         copies.record_change(id, &CopyPositionInShard::Key(space, Cow::Borrowed(key)), existed, exists);
         copies.record_change(id, &CopyPositionInShard::Tail, true, true);
         audit::update_audit_record(id, shard, (space, key), outcome, copies);
+        if !exists {
+            note_deletion(id, shard, space, copies);
+        }
         if shard.derived.has_expiring_keys() && !keeps_expiry {
             clear_key_expiry(id, shard, (space, key), copies);
         }

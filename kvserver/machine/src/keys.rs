@@ -64,7 +64,8 @@ impl SpaceShardKeyMap {
         self.values
     }
 
-    /// Runs `change` on the value of `key`, which is empty if the key is new, at the shard's next `revision`; returns the new version.
+    /// Runs `change` on the value of `key`, which is empty if the key is new, at the shard's next `revision`; returns the new version, which is
+    /// `first` for a new key.
     ///
     /// # Errors
     /// The key's current version, if it does not meet `expect`.
@@ -73,6 +74,7 @@ impl SpaceShardKeyMap {
         key: &[u8],
         expect: WritePrecondition,
         revision: Revision,
+        first: Version,
         change: impl FnOnce(&mut StoredValue),
     ) -> Result<Version, Version> {
         match self.index.locate(key) {
@@ -93,22 +95,15 @@ impl SpaceShardKeyMap {
             }
             Err(_) if !meets_condition(expect, Version(0), Revision(0)) => Err(Version(0)),
             Err(at) => {
-                let (mut value, version) = (StoredValue::default(), Version(1));
+                let mut value = StoredValue::default();
                 change(&mut value);
                 self.insert(
                     at,
                     key,
-                    VersionedValue { value, version, created: revision, modified: revision },
+                    VersionedValue { value, version: first, created: revision, modified: revision },
                 );
-                Ok(version)
+                Ok(first)
             }
-        }
-    }
-
-    /// Sets the version of `key`, if that exists.
-    pub(super) fn set_version(&mut self, key: &[u8], version: Version) {
-        if let Ok(at) = self.index.locate(key) {
-            self.update(at, |entry| entry.version = version);
         }
     }
 
@@ -226,6 +221,10 @@ pub fn meets_condition(expect: WritePrecondition, current: Version, modified: Re
         WritePrecondition::Absent => current == Version(0),
         WritePrecondition::Present => current > Version(0),
         WritePrecondition::Version(version) => current == version,
-        WritePrecondition::Exactly { version, revision } => (current, modified) == (version, revision),
+        // Version 1 stands for a key's first write, so that a fencing token alone can name the key of a lock's holder.
+        WritePrecondition::Exactly { version, revision } => {
+            modified == revision
+                && (current == version || (version == Version(1) && current.is_first(modified)))
+        }
     }
 }

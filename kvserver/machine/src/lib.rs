@@ -33,6 +33,7 @@ mod digest;
 mod events;
 mod exactly_once;
 mod extents;
+mod first_version;
 mod front_coding;
 #[cfg(any(debug_assertions, feature = "fuzzing"))]
 pub mod fuzzing;
@@ -78,7 +79,6 @@ mod tree_store;
 mod usage;
 mod value;
 mod value_id;
-mod version_floor;
 mod write;
 
 pub use author::{WriteAuthor, encode_authored};
@@ -109,4 +109,3 @@ pub use state::{KvMachine, ShardSummary};
 pub use transactions::TransactionRecoveryTask;
 pub use usage::{SpaceUsage, StoreUsage};
 pub use value_id::ValueId;
-pub use version_floor::{VersionFloor, restored_version};

@@ -78,7 +78,7 @@ impl KvMachine {
                 Ok(())
             }
             MachineStateRecord::Spaces { known } => {
-                self.spaces = proto::decode(known).map_err(|error| error.to_string())?;
+                self.set_spaces(proto::decode(known).map_err(|error| error.to_string())?);
                 Ok(())
             }
             MachineStateRecord::State { shard, state } => self.restore_shard_state(shard, state),

@@ -102,7 +102,10 @@ impl WriteOutcome {
     pub(super) fn existence_change(self) -> Option<(bool, bool)> {
         match self {
             Self::Deleted { .. } => Some((true, false)),
-            _ => self.written_version().map(|version| (version > Version(1), true)),
+            Self::Written { version, revision, .. } | Self::Counted { version, revision, .. } => {
+                Some((!version.is_first(revision), true))
+            }
+            _ => None,
         }
     }
 

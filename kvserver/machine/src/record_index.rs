@@ -4,8 +4,8 @@
 use super::allocation::{block_bytes, btree_bytes};
 use super::locks::TransactionLockTable;
 use super::records::{
-    CrossShardWork, DueExpiration, EXPIRY, LAST_CHANGE, ScheduledAction, TREE_STATE, scheduled_action,
-    space_freeing_record,
+    CrossShardWork, DueExpiration, EXPIRY, LAST_CHANGE, ScheduledAction, TREE_STATE, USER_DELETION,
+    scheduled_action, space_freeing_record,
 };
 use super::value::INLINE_BYTES_MAX;
 use proto::request::LastWriterRecord;
@@ -25,6 +25,8 @@ pub(super) struct SystemRecordIndex {
     spaces: BTreeMap<SpaceId, u64>,
     /// The number of keys with a TTL or a lease.
     expiring_keys: u64,
+    /// Whether the record [`USER_DELETION`] exists.
+    pub(super) has_user_deletion: bool,
     /// The number of last-change records per space; no entry is zero.
     last_changes: BTreeMap<SpaceId, u64>,
     /// The keys of the last-change records of deletions, oldest first.
@@ -54,6 +56,7 @@ impl SystemRecordIndex {
         }
         self.record_bytes += value_bytes(record);
         self.tree_deletion_bytes += tree_deletion_bytes(key, record);
+        self.has_user_deletion |= key == [USER_DELETION];
         self.expiring_keys += u64::from(key.first() == Some(&EXPIRY));
         if let Some((space, change)) = decode_last_change(key, record) {
             *self.last_changes.entry(space).or_default() += 1;
@@ -85,6 +88,7 @@ impl SystemRecordIndex {
         }
         self.record_bytes -= value_bytes(record);
         self.tree_deletion_bytes -= tree_deletion_bytes(key, record);
+        self.has_user_deletion &= key != [USER_DELETION];
         self.expiring_keys -= u64::from(key.first() == Some(&EXPIRY));
         if let Some((space, change)) = decode_last_change(key, record) {
             self.last_changes.entry(space).and_modify(|count| *count -= 1);

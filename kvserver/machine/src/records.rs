@@ -46,6 +46,8 @@ pub(super) const TREE_FLOOR: u8 = b'f';
 pub(super) const ALL_TREES_FLOOR: u8 = b'o';
 /// Followed by a tree's space and the key of the timer that removes the record. Only the tree reads the value.
 pub(super) const TREE_SCRATCH: u8 = b'x';
+/// Present once a key in a user's space has been deleted; see [`first_version`](super::first_version). The value is empty.
+pub(super) const USER_DELETION: u8 = b'v';
 /// Only in the chunks of continuous backups, never in a shard. The value lists each space with its keys and bytes.
 pub(super) const COPIED_USAGE: u8 = b'z';
 

@@ -36,6 +36,13 @@ impl RecreatedEntry {
         Self { space, key, content: EntryContent::Key { value, version, ttl_ms } }
     }
 
+    /// Gives a key a version that the lost shard has never issued, for a shard that continues above the revision `floor`.
+    pub fn renew_version(&mut self, floor: Revision) {
+        if let EntryContent::Key { version, .. } = &mut self.content {
+            *version = Version::above_predecessors(floor);
+        }
+    }
+
     /// A sequence whose last number is `last`.
     pub fn sequence(space: SpaceId, prefix: Vec<u8>, last: u64) -> Self {
         Self { space, key: prefix, content: EntryContent::Sequence { last } }

@@ -7,6 +7,7 @@ use super::allocation::{block_bytes, btree_bytes};
 use super::author::WriteAuthor;
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::events::{KeyEventKind, RecentEventBuffer};
+use super::first_version::{UserSpaces, first_version};
 use super::idle_sessions::{IdleSessions, OldestActivity};
 use super::index::IndexEntry;
 use super::keys::{DeleteFailure, SpaceShardKeyMap, meets_condition};
@@ -21,6 +22,7 @@ use proto::{ClientSessionId, Revision, Sequence, ShardState, SpaceId, Version, W
 use raftstore_machine::ValueUsage;
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 
 /// A shard known to this group: its contents, which move with it, and its state, which does not. A shard that is not here is
 /// empty.
@@ -48,6 +50,8 @@ pub(super) struct Shard {
     index_bytes: usize,
     /// The author of the write being applied; `None` between commands, so not part of the state.
     pub(super) author: Option<Box<WriteAuthor>>,
+    /// Those of the group that last changed it; not part of the state.
+    pub(super) user_spaces: Option<Arc<UserSpaces>>,
     /// Set while a hash has yet to pass the shard; not part of the state.
     pub(super) hash: Option<Box<ShardHash>>,
 }
@@ -226,7 +230,7 @@ impl Shard {
             let Some(record) = record else { return keys.take(key).map(|entry| entry.value) };
             let mut value = StoredValue::resident(record);
             let swap = |stored: &mut StoredValue| std::mem::swap(stored, &mut value);
-            let version = keys.update_value_if(key, WritePrecondition::Any, revision, swap);
+            let version = keys.update_value_if(key, WritePrecondition::Any, revision, Version(1), swap);
             (version.expect("no condition can fail") > Version(1)).then_some(value)
         });
         old.iter().for_each(|old| self.derived.remove_record(key, old.in_memory()));
@@ -307,7 +311,8 @@ impl Shard {
             return WriteOutcome::ValueTooLarge { length: length as u64 };
         }
         let revision = Revision(self.events.shard_revision().0 + 1);
-        match self.change_key(space, key, |keys| keys.update_value_if(key, expect, revision, change)) {
+        let first = first_version(self, space, revision);
+        match self.change_key(space, key, |keys| keys.update_value_if(key, expect, revision, first, change)) {
             Ok(version) => {
                 self.events.push_event(KeyEventKind::Written, space, key);
                 WriteOutcome::Written { version, revision, length: length as u64 }

@@ -7,6 +7,7 @@
 
 use super::bounds::FREED_PER_COMMAND_MAX;
 use super::copy::{CopyPositionInShard, CopyTracker};
+use super::first_version::UserSpaces;
 use super::key_expiry::clear_key_expiry;
 use super::records::{EXPIRY, FREED_WITH_SPACE, space_record_prefix};
 use super::shard::Shard;
@@ -20,6 +21,7 @@ use proto::{
 };
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 impl KvMachine {
     /// The known spaces.
@@ -76,12 +78,21 @@ impl KvMachine {
         }
     }
 
+    pub(super) fn set_spaces(&mut self, spaces: GroupKnownSpaces) {
+        self.user_spaces = Arc::new(UserSpaces::new(&spaces));
+        self.spaces = spaces;
+    }
+
     /// Merges a list of spaces, and frees a bounded number of keys of dropped spaces.
     pub(super) fn apply_space_list(&mut self, known: &GroupKnownSpaces) -> ShardLifecycleResult {
-        if known.live.len() > SPACES_MAX {
+        if known.live.len() > SPACES_MAX || known.of_users.len() > SPACES_MAX {
             return Err(MoveStepError::Spaces { count: known.live.len() as u64 });
         }
-        self.spaces.merge(known);
+        let mut merged = self.spaces.clone();
+        merged.merge(known);
+        if merged != self.spaces {
+            self.set_spaces(merged);
+        }
         let mut left = FREED_PER_COMMAND_MAX;
         let dropped: Vec<(ShardId, SpaceId)> = self.dropped_spaces_with_keys().take(left).collect();
         // Values may be large and slow to free, so that is deferred.

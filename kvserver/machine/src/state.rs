@@ -4,6 +4,7 @@ use super::bounds::{HISTORY_BYTES_MAX, SessionLimits};
 use super::copy::CopyTracker;
 use super::deferred_free::DeferredFreeQueue;
 use super::events::{RetainedKeyEvent, ShardKeyEvent};
+use super::first_version::UserSpaces;
 use super::idle_sessions::ShardIdleIndex;
 use super::machine_hash::MachineHash;
 use super::shard::Shard;
@@ -11,6 +12,7 @@ use super::usage::StoreUsage;
 use proto::{GroupKnownSpaces, Revision, SessionStamp, ShardId, ShardState};
 use raftstore_machine::ValueUsage;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::{Mutex, Weak};
 
 /// A summary of one shard.
@@ -39,6 +41,8 @@ pub struct KvMachine {
     pub(super) shards: BTreeMap<ShardId, Shard>,
     /// The spaces that the group knows.
     pub(super) spaces: GroupKnownSpaces,
+    /// Derived from `spaces`.
+    pub(super) user_spaces: Arc<UserSpaces>,
     /// The sum over `shards`.
     pub(super) total: StoreUsage,
     /// Also a sum over `shards`.
@@ -100,6 +104,7 @@ impl KvMachine {
             time_ms: 0,
             shards: BTreeMap::new(),
             spaces: GroupKnownSpaces::default(),
+            user_spaces: Arc::default(),
             total: StoreUsage::default(),
             tree_deletion_bytes: 0,
             receipt_bytes: 0,
@@ -186,6 +191,9 @@ impl KvMachine {
         change: impl FnOnce(&mut Shard, &mut CopyTracker) -> T,
     ) -> T {
         let shard = self.shards.get_mut(&id).expect("only shards that are known are changed");
+        if !shard.user_spaces.as_ref().is_some_and(|known| Arc::ptr_eq(known, &self.user_spaces)) {
+            shard.user_spaces = Some(self.user_spaces.clone());
+        }
         let (usage, idlest) = (shard.usage, shard.oldest_activity());
         self.values -= shard.values;
         self.receipt_bytes -= shard.receipt_bytes;

@@ -19,6 +19,7 @@ mod transactions;
 mod tree_floors;
 mod tree_listing;
 mod tree_store;
+mod versions;
 mod writes;
 
 use super::bounds::SessionLimits;
@@ -103,8 +104,8 @@ impl MachineHarness {
 
     /// Announces spaces: the highest id ever assigned, and the live ones.
     pub(super) fn announce_spaces(&mut self, last: u32, live: &[u32]) {
-        let live = live.iter().copied().map(SpaceId).collect();
-        let command = Command::Spaces(GroupKnownSpaces { last: SpaceId(last), live });
+        let live = live.iter().copied().map(SpaceId);
+        let command = Command::Spaces(GroupKnownSpaces::new(SpaceId(last), live));
         let answer = self.apply_bytes(&proto::encode(&command));
         assert_eq!(proto::decode::<ShardLifecycleResult>(&answer), Ok(Ok(())));
     }

@@ -27,7 +27,6 @@ use super::shard::Shard;
 use super::state::KvMachine;
 use super::system_writes::set_system_record;
 use super::tree_store::{raise_trees, raise_with_tree_floor};
-use super::version_floor::VersionFloor;
 use operations::{DecodedStep, DecodedWrite, KeyWrite, Operation, ReadTarget, WriteAction, WriteMode};
 use proto::{
     Code, Error, KeyExpiry, KeyMutation, LeaseCommand, LeaseDependency, LeaseId, Revision, ShardId,
@@ -442,12 +441,8 @@ fn apply_transaction_part(
     mode: WriteMode,
     (now_ms, copies): (u64, &mut CopyTracker),
 ) {
-    let floors: Vec<VersionFloor> = part.guards.iter().filter_map(VersionFloor::from_guard).collect();
     for effect in &part.effects {
-        let outcome = apply_effect(id, shard, effect, mode, (now_ms, copies));
-        if let Some(floor) = floors.iter().find(|floor| floor.space == effect.space) {
-            floor.raise_written_key(id, shard, effect.key, outcome, copies);
-        }
+        apply_effect(id, shard, effect, mode, (now_ms, copies));
     }
     part.ties.iter().for_each(|tie| leases::record_attached_shard(id, shard, tie, copies));
     for tally in &part.tallies {
@@ -478,7 +473,7 @@ fn apply_effect(
     effect: &KeyMutation<'_>,
     mode: WriteMode,
     (now_ms, copies): (u64, &mut CopyTracker),
-) -> WriteOutcome {
+) {
     let place = (effect.space, effect.key);
     let bond = match effect.stay {
         KeyExpiry::Forever => None,
@@ -504,5 +499,4 @@ fn apply_effect(
     if let (Some(bond), Some(_)) = (bond, effect.value) {
         set_key_expiry(id, shard, place, bond, copies);
     }
-    outcome
 }

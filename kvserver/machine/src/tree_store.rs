@@ -172,10 +172,11 @@ impl TreeStore for ShardTreeStore<'_> {
         let old = self.shard.change_key(self.space, key, |keys| {
             let Some(value) = value else { return keys.take(key).map(|entry| entry.value.len()) };
             let mut length = 0;
-            let version = keys.update_value_if(key, WritePrecondition::Any, revision, |stored| {
-                length = stored.len();
-                stored.replace(value);
-            });
+            let version =
+                keys.update_value_if(key, WritePrecondition::Any, revision, proto::Version(1), |stored| {
+                    length = stored.len();
+                    stored.replace(value);
+                });
             (version.expect("no condition can fail").0 > 1).then_some(length)
         });
         if old.is_some() || value.is_some() {

@@ -9,6 +9,7 @@ use super::progress::{FreezeInterval, MovePhase, MoveProgressGuard, MoveProgress
 use super::proposal::{propose_step, propose_steps_in_term};
 use super::source::{MoveSourceServer, end_stale_exports, resolve_frozen_shards};
 use super::source_client::{MoveSourceClient, REQUEST_TIMEOUT};
+use crate::reconcile::space_driver::lacks_user_spaces;
 use crate::replica::Replica;
 use crate::replica::local::LocalReplicas;
 use crate::verification::{DiscardGuard, DiscardPrecondition, DiscardRefusal, Survivors};
@@ -200,6 +201,7 @@ impl IncomingMoveDriver {
         let MoveView { shard, from, to, id, .. } = self.moving;
         self.hit_failpoint(Failpoint::Started).await;
         self.wait_for_backoff().await;
+        self.wait_for_user_spaces().await;
         let end = self.import_shard().await;
         let (change, aborted, failpoint) = match end {
             IncomingMoveOutcome::Active => {
@@ -313,6 +315,18 @@ impl IncomingMoveDriver {
         let until = Instant::now() + retry_backoff(self.failed_moves);
         while Instant::now() < until && self.is_on_map() && self.is_leader() && !self.is_cancelled() {
             sleep(MAP_POLL_INTERVAL.min(until.saturating_duration_since(Instant::now()))).await;
+        }
+    }
+
+    /// A new group must not serve a shard before it knows where versions may not repeat.
+    async fn wait_for_user_spaces(&self) {
+        let level = *self.link.controller.level().borrow();
+        while lacks_user_spaces(&self.replica, level)
+            && self.is_on_map()
+            && self.is_leader()
+            && !self.is_cancelled()
+        {
+            sleep(RETRY_DELAY).await;
         }
     }
 

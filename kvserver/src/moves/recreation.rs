@@ -49,13 +49,17 @@ async fn execute(
     let (shards, step): (Vec<ShardId>, _) = match step {
         RecreationStep::Begin => (waiting.iter().collect(), MoveStep::ImportBegin { from: group, copy }),
         RecreationStep::Load { shard, .. } if !waiting.contains(shard) => return Err(superseded_error()),
-        RecreationStep::Load { shard, number, entries, is_last } => {
+        RecreationStep::Load { shard, number, mut entries, is_last } => {
             if let Some(why) = replica.group.shortage().filter(|_| !entries.is_empty()) {
                 return Err(Error::new(Code::InsufficientStorage, why.to_string()));
             }
             let has_floors = level >= FormatLevel::TREE_FLOORS;
             if !has_floors && entries.iter().any(RecreatedEntry::is_tree_floor) {
                 return Err(Error::new(Code::Unavailable, format!("trees have no floors at {level}")));
+            }
+            let of_users = controller.spaces().borrow().known_at(level).of_users;
+            for entry in entries.iter_mut().filter(|entry| of_users.contains(&entry.space)) {
+                entry.renew_version(given_up.revision_floor);
             }
             let is_scaled = has_floors && !has_unscaled_floor(replicas);
             *piece = recreation_piece(shard, &entries, (given_up.revision_floor, is_scaled), is_last);

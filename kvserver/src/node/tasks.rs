@@ -94,7 +94,12 @@ impl TaskSpawner<'_> {
             controller.attributes(),
         ));
         self.tasks.spawn_boxed(
-            SpaceListPropagator { spaces: controller.spaces(), replicas: router.replicas.clone() }.run(),
+            SpaceListPropagator {
+                spaces: controller.spaces(),
+                level: controller.level(),
+                replicas: router.replicas.clone(),
+            }
+            .run(),
         );
     }
 

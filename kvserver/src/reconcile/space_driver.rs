@@ -9,7 +9,7 @@ use bytes::Bytes;
 use common::task::join_all;
 use kvserver_machine::KvMachine;
 use operations::Command;
-use proto::{GroupKnownSpaces, Spaces};
+use proto::{FormatLevel, GroupKnownSpaces, Spaces};
 use raftstore::sleep_aligned;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +18,9 @@ use tokio::time::{sleep, timeout};
 
 /// How often the groups are checked without a change of the list: this node may have become a leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The same while a group lacks the users' spaces, so that a new one has them before its first deletion.
+const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The delay between two steps that free dropped keys; each takes every replica a fraction of a millisecond.
 const STEP_INTERVAL: Duration = Duration::from_millis(5);
@@ -28,6 +31,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 /// See the [module](self).
 pub(crate) struct SpaceListPropagator {
     pub(crate) spaces: watch::Receiver<Arc<Spaces>>,
+    pub(crate) level: watch::Receiver<FormatLevel>,
     pub(crate) replicas: Arc<LocalReplicas>,
 }
 
@@ -35,20 +39,26 @@ impl SpaceListPropagator {
     /// Runs until it is dropped.
     pub(crate) async fn run(mut self) {
         loop {
-            let known = self.spaces.borrow_and_update().known();
+            let known = self.spaces.borrow_and_update().known_at(*self.level.borrow_and_update());
             let waiting: Vec<Arc<Replica>> = self
                 .replicas
                 .leading_replicas()
                 .filter(|replica| needs_space_update(replica, &known))
                 .collect();
             if waiting.is_empty() {
+                let is_lacking = self
+                    .replicas
+                    .all()
+                    .iter()
+                    .any(|replica| lacks_user_spaces(replica, *self.level.borrow()));
                 // An error means that the controller's handle is gone, which ends this task.
                 tokio::select! {
                     biased;
                     changed = self.spaces.changed() => if changed.is_err() {
                         return;
                     },
-                    () = sleep_aligned(POLL_INTERVAL) => {}
+                    Ok(()) = self.level.changed() => {}
+                    () = sleep_aligned(if is_lacking { FIRST_POLL_INTERVAL } else { POLL_INTERVAL }) => {}
                 }
                 continue;
             }
@@ -56,6 +66,12 @@ impl SpaceListPropagator {
             sleep(if results.contains(&false) { POLL_INTERVAL } else { STEP_INTERVAL }).await;
         }
     }
+}
+
+/// Whether a machine would still let a new key repeat the versions of a deleted one, although the cluster's `level` forbids that.
+pub(crate) fn lacks_user_spaces(replica: &Replica, level: FormatLevel) -> bool {
+    level >= FormatLevel::UNIQUE_VERSIONS
+        && replica.group.read_stale(|machine: &KvMachine| machine.spaces().of_users.is_empty())
 }
 
 /// Whether a machine lacks part of the list, or holds keys of dropped spaces.

@@ -52,8 +52,6 @@ pub(crate) struct SpaceAdmissionRules {
     access: SpaceAccessMode,
     /// Whether only nodes and admins may write there.
     pub(crate) is_protected: bool,
-    /// Whether it belongs to flotilla or one of its services.
-    pub(crate) is_own: bool,
     /// Whether it is the space of trees.
     holds_trees: bool,
     /// The prefixes of its keys that belong to the consumers of topics.
@@ -224,7 +222,6 @@ impl SpaceDirectory {
                     access => access,
                 },
                 is_protected,
-                is_own: proto::is_own_space(&known.name),
                 holds_trees: known.name == trees::SPACE,
                 consumer_state_prefixes: consumer_state_prefixes(&known.name),
                 alert_state_prefixes: alert_state_prefixes(&known.name),
@@ -427,7 +424,7 @@ mod tests {
     #[test]
     fn golden_usages() {
         let held = UsageBySpace::from([(SpaceId(2), SpaceUsage { keys: 3, bytes: 4 })]);
-        let known = GroupKnownSpaces { last: SpaceId(5), live: [SpaceId(2)].into() };
+        let known = GroupKnownSpaces::new(SpaceId(5), [SpaceId(2)]);
         let reports = BTreeMap::from([(GroupId(1), GroupSpaceUsageReport { known, held })]);
         assert_eq!(proto::encode(&reports), [1, 1, 1, 5, 1, 2, 1, 2, 3, 4]);
         assert_eq!(proto::decode(&[1, 1, 1, 5, 1, 2, 1, 2, 3, 4]), Ok(reports));

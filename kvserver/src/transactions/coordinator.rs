@@ -25,8 +25,8 @@ use common::btree::CollectBTree;
 use common::task::SpawnBoxed;
 use futures_util::future::TryFutureExt;
 use kvserver_http::{WriterIdentity, gathering};
-use kvserver_machine::{SpaceUsage, VersionFloor, restored_version};
-use proto::{Code, Error, FormatLevel, RequestStamp, SpaceId, SpaceLimits, WritePrecondition};
+use kvserver_machine::SpaceUsage;
+use proto::{Code, Error, RequestStamp, SpaceId, SpaceLimits, WritePrecondition};
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::atomic::AtomicBool;
@@ -346,33 +346,7 @@ impl TransactionExecution {
             changes.iter().all(|change| self.classify_write(change) == WriteKind::Overflow)
                 && !changes.is_empty()
         };
-        let version_floors = self.version_floors(&changes);
-        ConditionalWritePlan {
-            guards,
-            changes,
-            leases,
-            version_floors,
-            is_cleanup,
-            ..ConditionalWritePlan::default()
-        }
-    }
-
-    /// A restore gives users' keys versions that they never had. Services' keys keep counting by one, because sites and the balancer
-    /// show their versions as numbers, and others take version 1 to mean that a key is unchanged.
-    fn version_floors(&self, changes: &[PlannedWrite]) -> BTreeMap<SpaceId, Vec<u8>> {
-        let router = &self.shards.router;
-        let mut floors = BTreeMap::new();
-        if !WriterIdentity::is_restore() || router.cluster_format_level() < FormatLevel::VERSION_FLOORS {
-            return floors;
-        }
-        let version = restored_version(router.authenticator.corrected_time_ms(router.host.clock_ms()));
-        for of_space in changes.chunk_by(|(one, ..), (next, ..)| one.space == next.space) {
-            let space = of_space[0].0.space;
-            if router.space_rules(space).is_ok_and(|rules| rules.is_none_or(|rules| !rules.is_own)) {
-                floors.insert(space, VersionFloor { space, version }.guard_key());
-            }
-        }
-        floors
+        ConditionalWritePlan { guards, changes, leases, is_cleanup, ..ConditionalWritePlan::default() }
     }
 
     /// Whether a key's space has limits.

@@ -11,7 +11,7 @@ use proto::{
     KeyExpiry, KeyMutation, KeyPrecondition, LeaseDependency, LeaseId, SequenceAdvance, ShardId,
     ShardTransactionPart, SpaceId, TransactionId, TransactionStep, WritePrecondition,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// A transaction's changes and the conditions that they rely on.
 #[derive(Clone, Default)]
@@ -27,8 +27,6 @@ pub(super) struct ConditionalWritePlan {
     pub(super) numbers: Vec<(SpaceKey, u64, u64)>,
     /// Range guards, each with the shard that checks it.
     pub(super) ranges: Vec<(ShardId, SpaceKey, WritePrecondition)>,
-    /// The [key of a guard](kvserver_machine::VersionFloor::guard_key) for each space whose keys it restores.
-    pub(super) version_floors: BTreeMap<SpaceId, Vec<u8>>,
     /// Whether it locks a range in every shard of several groups. Two such plans that prepare at the same time keep aborting each
     /// other, so each first takes an exclusive lock in the lowest shard, the gate.
     pub(super) is_gated: bool,
@@ -92,16 +90,9 @@ impl ConditionalWritePlan {
             let guard = KeyPrecondition { space: place.space, key: &place.key, expect };
             parts.entry(at).or_default().part.guards.push(guard);
         }
-        let mut has_floor = BTreeSet::new();
         for (place, value, stay) in &self.changes {
             let home = shard(place);
             let plan = parts.entry(home).or_default();
-            if let Some(key) = self.version_floors.get(&place.space)
-                && has_floor.insert((home, place.space))
-            {
-                let floor = KeyPrecondition { space: SpaceId::SYSTEM, key, expect: WritePrecondition::Any };
-                plan.part.guards.push(floor);
-            }
             let (space, key, value) =
                 (place.space, &*place.key, value.as_deref().map(|value| &value[self.kept_bytes..]));
             plan.appends = self.kept_bytes > 0;

@@ -209,10 +209,7 @@ pub(crate) mod tests {
         let mut machine = KvMachine::new();
         let shards = (0..SHARDS).map(ShardId).collect();
         apply_to_machine(&mut machine, &Command::Own { shards, epoch: Epoch(1) });
-        apply_to_machine(
-            &mut machine,
-            &Command::Spaces(GroupKnownSpaces { last: OTHER, live: [OTHER].into() }),
-        );
+        apply_to_machine(&mut machine, &Command::Spaces(GroupKnownSpaces::new(OTHER, [OTHER])));
         machine
     }
 

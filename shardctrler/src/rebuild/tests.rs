@@ -113,8 +113,7 @@ fn the_cluster_stays_the_same() {
             .unwrap();
     }
     let mut survey = survey(&rig, &[Absent]);
-    report(&mut survey, 4).replicas[0].spaces =
-        GroupKnownSpaces { last: SpaceId(3), live: [1, 3].map(SpaceId).into() };
+    report(&mut survey, 4).replicas[0].spaces = GroupKnownSpaces::new(SpaceId(3), [1, 3].map(SpaceId));
     let (old, new) = (&survey.latest, &rebuild(&survey).attributed_map().unwrap());
     let lasting = |it: &AttributedMap| {
         (it.map.cluster_id().unwrap(), it.map.settings, it.attributes.clone(), it.extension.level)

@@ -126,7 +126,7 @@ fn unexplained(history: &History, key: &str, core: &Core<State>) -> String {
         State::Absent => "nothing".to_owned(),
         State::Present { value, version } => {
             let value = value.as_deref().map(String::from_utf8_lossy);
-            short(format!("version {version} {}", value.unwrap_or_default()))
+            short(format!("version {version:?} {}", value.unwrap_or_default()))
         }
     };
     let calls = history.calls();

@@ -60,7 +60,7 @@ impl TestGroupPair {
         for (at, shards) in [0..SHARDS / 2, SHARDS / 2..SHARDS].into_iter().enumerate() {
             let shards = shards.map(ShardId).collect();
             groups.apply(at, &Command::Own { shards, epoch: Epoch(1) });
-            groups.apply(at, &Command::Spaces(GroupKnownSpaces { last: OTHER, live: [OTHER].into() }));
+            groups.apply(at, &Command::Spaces(GroupKnownSpaces::new(OTHER, [OTHER])));
         }
         groups
     }

@@ -142,7 +142,7 @@ mod tests {
     #[test]
     fn lists_must_agree() {
         let space = |id| SpaceJson { id, ..SpaceJson::default() };
-        let known = GroupKnownSpaces { last: SpaceId(3), live: [SpaceId(1), SpaceId(3)].into() };
+        let known = GroupKnownSpaces::new(SpaceId(3), [SpaceId(1), SpaceId(3)]);
         let is_believed = |ids: &[u32]| {
             check_matches_known_spaces(&ids.iter().copied().map(space).collect::<Vec<_>>(), &known).is_ok()
         };

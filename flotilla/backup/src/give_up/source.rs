@@ -1,7 +1,7 @@
 //! The contents of recreated shards: those of a backup, or none.
 //!
 //! Keys come back as they were, without the plans of a restore: the cluster and its clock are the same, and the shards appear whole.
-//! Only users' keys get new versions, because the lost shards may have issued those that follow the backup's.
+//! Only the node gives users' keys new versions, because the lost shards may have issued those that follow the backup's.
 
 use super::upload::ShardUploader;
 use crate::automation::rules::RestoredRules;
@@ -18,7 +18,7 @@ use crate::store::path::BackupPath;
 use client::Client;
 use common::btree::CollectBTree;
 use key_files::backup_entry::{BackupEntryOrTombstone, BackupKeyExpiry, EntrySortKey, KeyOrSequenceValue};
-use kvserver::machine::{RecreatedEntry, restored_version};
+use kvserver::machine::RecreatedEntry;
 use kvserver::service::SpaceJson;
 use proto::{SpaceId, Version};
 use raftstore::{SystemClock, WallClockSource};
@@ -180,7 +180,6 @@ impl ShardSource {
                 *floor = backup.manifest.tree_floor(root.name(), now_ms).max(*floor);
             }
             owned.extend(owned_blobs(name, &key, &value)?);
-            let version = if proto::is_own_space(name) { version } else { restored_version(now_ms) };
             uploader.add(RecreatedEntry::key(space, key, value, version, self.ttl_ms(expiry))).await
         };
         self.for_each_entry(&lost, upload).await?;

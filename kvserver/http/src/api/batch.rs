@@ -363,7 +363,7 @@ fn operation_result_json<'a>(operation: &Operation, answer: &'a Answer) -> Opera
             Operation::Put { .. } | Operation::Append { .. },
             Ok(Reply::Written { version, revision, length }),
         ) => OperationResultJson {
-            status: written_status(*version).as_u16(),
+            status: written_status(*version, *revision).as_u16(),
             version: Some(version.0),
             revision: Some(revision.0),
             length: Some(*length),

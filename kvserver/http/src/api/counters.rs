@@ -91,7 +91,7 @@ async fn add_to_counter(context: RequestContext<'_>) -> Result<Response, Problem
         Some(Reply::Counted { value, version, revision }) => {
             let counter = CounterJson { value, version: version.0, revision: revision.0 };
             let mut response = json::json_response(&counter);
-            *response.status_mut() = written_status(version);
+            *response.status_mut() = written_status(version, revision);
             add_version_headers(server, &mut response, version, revision);
             let token = parameters::write_token_header(shard_of(&key, server.shards), revision);
             response.headers_mut().insert(parameters::TOKEN_HEADER, token);

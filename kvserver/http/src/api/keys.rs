@@ -324,7 +324,7 @@ fn response_for_write(
     let shard = shard_of(key, server.shards);
     let mut response = match answer {
         Ok(Reply::Written { version, revision, length }) if !is_delete => {
-            let mut response = response::empty_response(written_status(version));
+            let mut response = response::empty_response(written_status(version, revision));
             add_version_headers(server, &mut response, version, revision);
             response.headers_mut().insert(LENGTH, HeaderValue::from(length));
             response
@@ -347,9 +347,9 @@ fn response_for_write(
     Ok(response)
 }
 
-/// 201 where the write created the key, which then is at version 1; 200 otherwise.
-pub(crate) fn written_status(version: Version) -> StatusCode {
-    if version == Version(1) { StatusCode::CREATED } else { StatusCode::OK }
+/// 201 where the write created the key; 200 otherwise.
+pub(crate) fn written_status(version: Version, revision: Revision) -> StatusCode {
+    if version.is_first(revision) { StatusCode::CREATED } else { StatusCode::OK }
 }
 
 /// Adds the entity tag, version and revision headers, which share one allocation.

@@ -39,7 +39,7 @@ pub fn commands() -> Vec<Vec<u8>> {
     let operation = Operation::Put { key: b"a", value, expect };
     let in_space = Write { shard: ShardId(1), stamp: None, operation };
     let mut commands = vec![
-        proto::encode(&Command::Spaces(GroupKnownSpaces { last: space, live: [space].into() })),
+        proto::encode(&Command::Spaces(GroupKnownSpaces::new(space, [space]))),
         proto::encode(&Command::WriteIn { space, write: in_space }),
         write(0, Operation::Put { key: b"a", value, expect }),
         write(1, Operation::Append { key: b"a", value, expect }),

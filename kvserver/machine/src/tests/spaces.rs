@@ -143,7 +143,7 @@ fn a_frozen_shard_is_not_freed() {
 fn too_many_spaces_are_refused() {
     let mut rig = told();
     let count = proto::SPACES_MAX as u32 + 1;
-    let known = GroupKnownSpaces { last: SpaceId(count), live: (1..=count).map(SpaceId).collect() };
+    let known = GroupKnownSpaces::new(SpaceId(count), (1..=count).map(SpaceId));
     let answer = rig.apply_bytes(&proto::encode(&Command::Spaces(known)));
     let refused = Err(proto::MoveStepError::Spaces { count: count.into() });
     assert_eq!(proto::decode::<ShardLifecycleResult>(&answer), Ok(refused));

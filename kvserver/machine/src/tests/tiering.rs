@@ -91,7 +91,7 @@ fn values_are_the_same_wherever_they_are() {
     for seed in 0..test_support::rounds(12, 3) {
         let (mut rng, mut files) = (StdRng::seed_from_u64(seed), FakeValueFiles::default());
         let (mut rig, mut plain) = (MachineHarness::new(), MachineHarness::new());
-        let known = GroupKnownSpaces { last: SpaceId(1), live: [SpaceId(1)].into() };
+        let known = GroupKnownSpaces::new(SpaceId(1), [SpaceId(1)]);
         let command = proto::encode(&Command::Spaces(known));
         assert_eq!(rig.apply_bytes(&command), plain.apply_bytes(&command));
         let (mut copy, mut stored, mut in_flight) =

@@ -414,30 +414,3 @@ fn absence_has_a_version() {
     harness.prepare(ID, part(&[], &[set(b"k", b"v")])).unwrap();
     assert_eq!(harness.machine.holders(SpaceId::SYSTEM, &Operation::Get { key: &query(4) }, 1), [(S0, ID)]);
 }
-
-/// A part's puts get at least the version of their space's floor, also if it commits on a replica that has loaded it prepared. No
-/// version falls, and parts with the same floor do not conflict.
-#[test]
-fn puts_are_raised_to_their_version_floor() {
-    let floor_key = |space, version| VersionFloor { space, version: Version(version) }.guard_key();
-    let floor = |key| KeyPrecondition { space: SpaceId::SYSTEM, key, expect: WritePrecondition::Any };
-    let version = |rig: &MachineHarness, key: &[u8]| rig.machine.get(S0, key).map(|record| record.version.0);
-    let high = floor_key(DEFAULT, 200);
-    let low = floor_key(DEFAULT, 100);
-    let foreign = floor_key(SpaceId(2), 200);
-    assert_eq!(foreign, b"v\x01\x02\xc8");
-
-    let mut rig = MachineHarness::new();
-    rig.write(put(b"old", b"1"));
-    rig.write(put(b"gone", b"1"));
-    rig.prepare(ID, part(&[floor(&high)], &[set(b"old", b"2"), set(b"new", b"2"), unset(b"gone")])).unwrap();
-    rig.commit(TransactionId(8), part(&[floor(&high)], &[set(b"beside", b"2")]), &[]).unwrap();
-    let mut rig = MachineHarness::over(loaded(&copy_chunks(&mut rig.machine, 1)));
-    rig.say(TransactionResolutionMessage::Finish { committed: true }).unwrap();
-    let keys: [&[u8]; 4] = [b"old", b"new", b"beside", b"gone"];
-    assert_eq!(keys.map(|key| version(&rig, key)), [Some(200), Some(200), Some(200), None]);
-
-    rig.commit(TransactionId(9), part(&[floor(&low)], &[set(b"old", b"3")]), &[]).unwrap();
-    rig.commit(TransactionId(10), part(&[floor(&foreign)], &[set(b"gone", b"3")]), &[]).unwrap();
-    assert_eq!([version(&rig, b"old"), version(&rig, b"gone")], [Some(201), Some(1)]);
-}

@@ -35,7 +35,7 @@ pub fn write_in(
 
 /// The state machine with `spaces` spaces besides `default`.
 pub fn with_spaces(mut machine: KvMachine, spaces: u32) -> KvMachine {
-    let known = GroupKnownSpaces { last: SpaceId(spaces), live: (1..=spaces).map(SpaceId).collect() };
+    let known = GroupKnownSpaces::new(SpaceId(spaces), (1..=spaces).map(SpaceId));
     let answer =
         machine.apply(ApplyContext { index: 0, time_ms: 0 }, &proto::encode(&Command::Spaces(known)));
     assert_eq!(proto::decode::<ShardLifecycleResult>(&answer), Ok(Ok(())));

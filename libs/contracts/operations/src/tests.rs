@@ -139,7 +139,7 @@ fn commands_keep_their_bytes() {
         |space| Command::Write(Write { space, shard, stamp, operation: Operation::Expire { key: b"k" } });
     let shards = ShardSet::from_iter([shard]);
     let step = MoveCommand { shard, epoch, step: MoveStep::Thaw };
-    let known = GroupKnownSpaces { last: SpaceId(3), live: [SpaceId(2)].into() };
+    let known = GroupKnownSpaces::new(SpaceId(3), [SpaceId(2)]);
     for (new, old) in [
         (write_in(SpaceId::DEFAULT), proto::Command::Write(write.clone())),
         (write_in(SpaceId(300)), proto::Command::WriteIn { space: SpaceId(300), write }),

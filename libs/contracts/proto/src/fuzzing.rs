@@ -76,7 +76,7 @@ pub fn samples() -> Vec<Vec<u8>> {
         Command::Own { shards: shards(), epoch: Epoch(1) },
         Command::Move(moved),
         Command::WriteIn { space: SpaceId(300), write },
-        Command::Spaces(GroupKnownSpaces { last: SpaceId(300), live: [SpaceId(2), SpaceId(300)].into() }),
+        Command::Spaces(GroupKnownSpaces::new(SpaceId(300), [SpaceId(2), SpaceId(300)])),
     ];
     commands.iter().for_each(|command| put(&mut all, command));
     let nodes = (1..=3).map(|node| (NodeId(node), spec())).collect_map();

@@ -34,9 +34,26 @@ id!(
     SpaceId(u32), "space "
 );
 id!(
-    /// A key's own counter of changes, from 1 at creation; 0 means that the key is absent.
+    /// A key's own number, which each write raises by one; 0 means that the key is absent. A new key starts at 1, or at
+    /// [`Version::above_predecessors`].
     Version(u64), ""
 );
+
+impl Version {
+    /// The first version of a key that is created at `revision`, and whose name an earlier key may have had.
+    ///
+    /// A write raises a version by one, and its shard's revision by at least one. So no version exceeds twice the revision of its
+    /// write, and this one is above all earlier ones in the shard. Only a key's first write reaches that bound.
+    pub fn above_predecessors(revision: Revision) -> Self {
+        Self(revision.0.saturating_mul(2))
+    }
+
+    /// Whether the write at `revision` that gave a key this version has created the key.
+    pub fn is_first(self, revision: Revision) -> bool {
+        self == Self(1) || (self != Self(0) && self == Self::above_predecessors(revision))
+    }
+}
+
 id!(
     /// A shard's own counter of changes; it travels with the shard and never goes back.
     Revision(u64), ""

@@ -144,8 +144,8 @@ impl FormatLevel {
     /// The command with which a restore voids the replies to idempotency keys, and the outcome that takes their place.
     pub const VOIDED_RECEIPTS: Self = Self(6);
 
-    /// Commits that raise the versions of the keys that a restore writes.
-    pub const VERSION_FLOORS: Self = Self(6);
+    /// The groups' list of users' spaces, in which a new key gets no version that an earlier key of its name has had.
+    pub const UNIQUE_VERSIONS: Self = Self(6);
 
     /// The highest that this build reads.
     pub const LATEST: Self = Self::OWN_SPACES;

@@ -2,7 +2,7 @@
 //! controller keeps the list ([`Spaces`]); the groups' state machines receive the live ids ([`GroupKnownSpaces`]). The `default`
 //! space, used unless the caller names another, always exists and is in neither list.
 
-use crate::{SpaceAccessMode, SpaceId};
+use crate::{FormatLevel, SpaceAccessMode, SpaceId};
 use bincode::de::Decoder;
 use bincode::de::read::Reader;
 use bincode::enc::Encoder;
@@ -169,20 +169,61 @@ impl Spaces {
 
     /// The ids that are sent to the state machines.
     pub fn known(&self) -> GroupKnownSpaces {
-        GroupKnownSpaces { last: self.last, live: self.live.keys().copied().collect() }
+        GroupKnownSpaces::new(self.last, self.live.keys().copied())
+    }
+
+    /// The same with [`GroupKnownSpaces::of_users`], if a cluster at `level` has those.
+    pub fn known_at(&self, level: FormatLevel) -> GroupKnownSpaces {
+        let mut known = self.known();
+        if level >= FormatLevel::UNIQUE_VERSIONS {
+            let of_users = self.live.iter().filter(|(_, space)| !is_own_space(&space.name));
+            known.of_users = of_users.map(|(id, _)| *id).chain([SpaceId::DEFAULT]).collect();
+        }
+        known
     }
 }
 
 /// The spaces that a group's state machine knows.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupKnownSpaces {
     /// The highest id known to have been assigned.
     pub last: SpaceId,
     /// The existing spaces; no id exceeds `last`.
     pub live: BTreeSet<SpaceId>,
+    /// `default`, and those of them that are not [flotilla's own](is_own_space). Empty below [`FormatLevel::UNIQUE_VERSIONS`].
+    pub of_users: BTreeSet<SpaceId>,
 }
 
+/// Precedes [`GroupKnownSpaces::of_users`], which comes first unless it is empty. No number begins with this byte.
+const USERS_TAG: u8 = u8::MAX;
+
+impl Encode for GroupKnownSpaces {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        if !self.of_users.is_empty() {
+            (USERS_TAG, &self.of_users).encode(encoder)?;
+        }
+        (self.last, &self.live).encode(encoder)
+    }
+}
+
+impl<Context> Decode<Context> for GroupKnownSpaces {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let mut of_users = BTreeSet::new();
+        if decoder.reader().peek_read(1) == Some(&[USERS_TAG][..]) {
+            (_, of_users) = <(u8, BTreeSet<SpaceId>)>::decode(decoder)?;
+        }
+        Ok(Self { last: SpaceId::decode(decoder)?, live: BTreeSet::decode(decoder)?, of_users })
+    }
+}
+
+bincode::impl_borrow_decode!(GroupKnownSpaces);
+
 impl GroupKnownSpaces {
+    /// A list that does not tell users' spaces from others.
+    pub fn new(last: SpaceId, live: impl IntoIterator<Item = SpaceId>) -> Self {
+        Self { last, live: live.into_iter().collect_set(), of_users: BTreeSet::new() }
+    }
+
     /// The status of `space` according to this list.
     pub fn standing(&self, space: SpaceId) -> SpaceLookupStatus {
         classify_space_id(space, self.last, self.live.contains(&space))
@@ -194,7 +235,9 @@ impl GroupKnownSpaces {
             [&*self, other].iter().any(|known| known.standing(*space) == SpaceLookupStatus::Dropped)
         };
         let live = self.live.union(&other.live).filter(|space| !is_dropped(space)).copied().collect_set();
-        *self = Self { last: self.last.max(other.last), live };
+        let of_users = self.of_users.union(&other.of_users).filter(|space| !is_dropped(space));
+        let of_users = of_users.copied().collect_set();
+        *self = Self { last: self.last.max(other.last), live, of_users };
     }
 }
 
@@ -213,7 +256,24 @@ mod tests {
     use super::*;
 
     fn known(last: u32, live: &[u32]) -> GroupKnownSpaces {
-        GroupKnownSpaces { last: SpaceId(last), live: live.iter().copied().map(SpaceId).collect() }
+        GroupKnownSpaces::new(SpaceId(last), live.iter().copied().map(SpaceId))
+    }
+
+    /// A list without users' spaces has the format of level 5, and merging it takes none away.
+    #[test]
+    fn the_spaces_of_users_come_with_their_level() {
+        let space = |name: &str| Space { name: name.into(), ..Space::default() };
+        let live = [(SpaceId(1), space("redis.1")), (SpaceId(2), space("shop"))].into();
+        let spaces = Spaces { last: SpaceId(2), live };
+        let old = spaces.known_at(FormatLevel(5));
+        assert_eq!(crate::encode(&old), [1, 2, 2, 1, 2]);
+        let new = spaces.known_at(FormatLevel::UNIQUE_VERSIONS);
+        assert_eq!(crate::encode(&new), [1, 255, 2, 0, 2, 2, 2, 1, 2]);
+        let mut merged: GroupKnownSpaces = crate::decode(&crate::encode(&new)).unwrap();
+        merged.merge(&old);
+        assert_eq!(merged, new);
+        merged.merge(&known(2, &[1]));
+        assert_eq!(merged.of_users, [SpaceId::DEFAULT].into());
     }
 
     /// Merging the lists of one history gives the latest, regardless of order and repetition.

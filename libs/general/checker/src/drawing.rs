@@ -211,10 +211,10 @@ pub(crate) fn state_text(state: &State) -> String {
     match state {
         State::Absent => "absent".to_owned(),
         State::Present { value: Some(value), version } => {
-            format!("{} at version {version}", cut(&shown(value), SHOWN_MAX))
+            format!("{}{}", cut(&shown(value), SHOWN_MAX), at_version(*version))
         }
         State::Present { value: None, version } => {
-            format!("a value that no client read, at version {version}")
+            format!("a value that no client read{}", at_version(*version))
         }
     }
 }

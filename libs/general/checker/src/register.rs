@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// What a key holds: nothing, at version 0, or a value at a version from 1. Deleted and created anew, it
-/// counts from 1 again.
+/// What a key holds: nothing, at version 0, or a value at a version from 1. The store chooses the version of
+/// a new key, and each further write adds one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum State {
     /// The key does not exist.
@@ -15,17 +15,25 @@ pub enum State {
     Present {
         /// Its value; `None` for one that no client read, nor anything that became of it.
         value: Option<Arc<[u8]>>,
-        /// The number of changes so far; 1 if no client depends on the version.
-        version: u64,
+        /// `None` until a write has said it. Any version passes for it until then.
+        version: Option<u64>,
     },
 }
 
 impl State {
-    /// The version; 0 where the key is absent.
-    pub fn version(&self) -> u64 {
+    /// Whether the key may be at `version`, which is 0 where it is absent.
+    fn may_be_at(&self, version: u64) -> bool {
         match self {
-            Self::Absent => 0,
-            Self::Present { version, .. } => *version,
+            Self::Absent => version == 0,
+            Self::Present { version: held, .. } => version > 0 && agrees(*held, version),
+        }
+    }
+
+    /// The version after a write, if that follows from this state.
+    fn next_version(&self) -> Option<u64> {
+        match self {
+            Self::Absent => None,
+            Self::Present { version, .. } => version.map(|version| version.saturating_add(1)),
         }
     }
 }
@@ -100,8 +108,6 @@ pub struct Register<'h> {
     read: Option<BTreeSet<&'h [u8]>>,
     /// Those of them that no other one begins with.
     longest: Vec<&'h [u8]>,
-    /// Whether anything depends on versions.
-    versioned: bool,
     /// Where values only grow, the longest one that was read: what a correct register holds until then begins
     /// it, and what it holds afterwards begins with it.
     destination: Option<&'h [u8]>,
@@ -110,7 +116,7 @@ pub struct Register<'h> {
 impl<'h> Register<'h> {
     /// The register that remembers every value and version.
     pub fn literal() -> Self {
-        Self { versioned: true, ..Self::default() }
+        Self::default()
     }
 
     /// The register for these operations and answers.
@@ -122,8 +128,6 @@ impl<'h> Register<'h> {
             if let Some(Reply::Value(value, _)) = reply {
                 all_read.insert(value);
             }
-            register.versioned |=
-                matches!(access, Access::CompareAndSet(..)) || reply.is_some_and(tells_version);
             only_grows &= matches!(access, Access::Get | Access::Append(_));
         }
         let followers = all_read.iter().skip(1).map(Some).chain([None]);
@@ -143,13 +147,9 @@ impl<'h> Register<'h> {
         if self.destination.is_some_and(|read| !read.starts_with(value) && !value.starts_with(read)) {
             return None;
         }
-        let version = self.version_after(state);
+        let version = state.next_version();
         let value = self.may_be_read(value).then(|| value.into());
         Some(State::Present { value, version })
-    }
-
-    fn version_after(&self, state: &State) -> u64 {
-        if self.versioned { state.version() + 1 } else { 1 }
     }
 
     /// Whether a key in `state` may come to a value that is not read: not before all that it will be read as,
@@ -192,18 +192,9 @@ impl<'h> Register<'h> {
             State::Absent => self.changed(state, more),
             State::Present { value: Some(value), .. } => self.changed(state, &[value, more].concat()),
             State::Present { value: None, .. } => {
-                Some(State::Present { value: None, version: self.version_after(state) })
+                Some(State::Present { value: None, version: state.next_version() })
             }
         }
-    }
-}
-
-/// Whether an answer says something of a version.
-fn tells_version(reply: Reply<'_>) -> bool {
-    match reply {
-        Reply::Value(_, version) | Reply::Written(version) => version.is_some(),
-        Reply::Mismatch(_) => true,
-        Reply::Absent | Reply::Deleted(_) => false,
     }
 }
 
@@ -219,18 +210,22 @@ impl<'h> Model for Register<'h> {
     fn step(&self, state: &State, access: &Access<'h>, reply: Option<&Reply<'h>>) -> Option<State> {
         match access {
             Access::Get => reads(state, reply).then(|| state.clone()),
-            Access::Put(value) => written(self.changed(state, value)?, reply),
-            Access::Append(value) => written(self.appended(state, value)?, reply),
+            Access::Put(value) => written(state, self.changed(state, value)?, reply),
+            Access::Append(value) => written(state, self.appended(state, value)?, reply),
             Access::WriteUnread if !self.is_beyond_reads(state) => None,
             Access::WriteUnread => {
-                written(State::Present { value: None, version: self.version_after(state) }, reply)
+                written(state, State::Present { value: None, version: state.next_version() }, reply)
             }
-            Access::CompareAndSet(expect, value) if *expect == state.version() => {
-                written(self.changed(state, value)?, reply)
-            }
-            Access::CompareAndSet(..) => match reply {
+            Access::CompareAndSet(expect, value) => match reply {
+                Some(Reply::Mismatch(actual)) => mismatches(state, *expect, *actual).then(|| state.clone()),
+                _ if state.may_be_at(*expect) => {
+                    let compared = match state {
+                        State::Absent => State::Absent,
+                        State::Present { .. } => State::Present { value: None, version: Some(*expect) },
+                    };
+                    written(&compared, self.changed(&compared, value)?, reply)
+                }
                 None => Some(state.clone()),
-                Some(Reply::Mismatch(actual)) => agrees(*actual, state.version()).then(|| state.clone()),
                 Some(_) => None,
             },
             Access::Delete => match reply {
@@ -261,21 +256,33 @@ impl<'h> Model for Register<'h> {
 fn reads(state: &State, reply: Option<&Reply<'_>>) -> bool {
     match (reply, state) {
         (None, _) | (Some(Reply::Absent), State::Absent) => true,
-        (Some(Reply::Value(value, version)), State::Present { value: held, version: held_version }) => {
-            held.as_deref() == Some(*value) && agrees(*version, *held_version)
+        (Some(Reply::Value(value, version)), State::Present { value: held, .. }) => {
+            held.as_deref() == Some(*value) && version.is_none_or(|version| state.may_be_at(version))
         }
         (Some(_), _) => false,
     }
 }
 
-/// `next`, where a write that leads to it may be answered so.
-fn written(next: State, reply: Option<&Reply<'_>>) -> Option<State> {
-    let right = match reply {
-        None => true,
-        Some(Reply::Written(version)) => agrees(*version, next.version()),
-        Some(_) => false,
-    };
-    right.then_some(next)
+/// Whether a key in `state` may fail a comparison with `expect`, and be said to be at `actual`.
+fn mismatches(state: &State, expect: u64, actual: Option<u64>) -> bool {
+    match (actual, state) {
+        (Some(actual), _) => actual != expect && state.may_be_at(actual),
+        (None, State::Present { version: None, .. }) => true,
+        (None, _) => !state.may_be_at(expect),
+    }
+}
+
+/// `next` with the version that the reply says, where a write that leads to it from `state` may be answered so.
+fn written(state: &State, mut next: State, reply: Option<&Reply<'_>>) -> Option<State> {
+    match (reply, &mut next) {
+        (None | Some(Reply::Written(None)), _) => {}
+        (Some(Reply::Written(Some(said))), State::Present { version, .. }) => {
+            let follows = *said > 0 && (*state == State::Absent || state.may_be_at(said - 1));
+            *version = Some(follows.then_some(*said)?);
+        }
+        (Some(_), _) => return None,
+    }
+    Some(next)
 }
 
 /// Whether what was said, if anything, is so.

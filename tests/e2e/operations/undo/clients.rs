@@ -46,7 +46,7 @@ async fn an_undone_write_is_not_acknowledged_again() {
 }
 
 /// No version that a key had holds once a restore has written it: in a new cluster, in a second one from the same backup, and in place
-/// after a deletion. Keys that clients create still start at 1.
+/// after a deletion.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_key_repeats_no_version() {
     let original = Cluster::start(one_node()).await;

@@ -75,10 +75,7 @@ impl RecordedCluster {
 
     fn recreate_space(&mut self) {
         self.volatile.0 += 1;
-        let known = GroupKnownSpaces {
-            last: self.volatile,
-            live: [SpaceId(1), TREES, CHUNKS, TOPICS, self.volatile].into(),
-        };
+        let known = GroupKnownSpaces::new(self.volatile, [SpaceId(1), TREES, CHUNKS, TOPICS, self.volatile]);
         (0..2).for_each(|group| self.groups.apply(group, &Command::Spaces(known.clone())));
     }
 

@@ -53,7 +53,7 @@ impl ImportOutcome {
 
     pub(super) fn record_result(&mut self, line: u64, result: Result<Written, Error>) {
         match result {
-            Ok(written) if written.version.0 == 1 => self.created += 1,
+            Ok(written) if written.version.is_first(written.revision) => self.created += 1,
             Ok(_) => self.replaced += 1,
             Err(error) => {
                 self.is_unanswered |=

@@ -36,7 +36,7 @@ fn golden_command() {
 #[test]
 fn golden_spaces() {
     let write = Write { shard: ShardId(9), stamp: None, operation: Operation::Get { key: b"k" } };
-    let known = GroupKnownSpaces { last: SpaceId(300), live: [SpaceId(2), SpaceId(7)].into() };
+    let known = GroupKnownSpaces::new(SpaceId(300), [SpaceId(2), SpaceId(7)]);
     let golden: [(Command<'_>, &[u8]); 2] = [
         (Command::WriteIn { space: SpaceId(5), write }, &[1, 3, 5, 9, 0, 0, 1, b'k']),
         (Command::Spaces(known), &[1, 4, 251, 44, 1, 2, 2, 7]),

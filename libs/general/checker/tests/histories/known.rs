@@ -84,8 +84,8 @@ const RIGHT: [(&str, &str); 23] = [
     ("an unknown comparison fails silently", "1 cas 7 b; 1 = info; 2 put a; 2 = @1; 2 get; 2 = a@1"),
     ("appends add up", "1 append a; 1 = @1; 2 append b; 2 = @2; 1 get; 1 = ab@2"),
     (
-        "deleted and created anew, versions start again",
-        "1 put a; 1 = @1; 1 del; 1 = found; 1 put b; 1 = @1; 1 get; 1 = b@1",
+        "deleted and created anew, a key has the version that the store chooses",
+        "1 put a; 1 = @1; 1 del; 1 = found; 1 put b; 1 = @6; 1 get; 1 = b@6; 1 cas 6 c; 1 = @7",
     ),
     ("a comparison finds its version", "1 put a; 1 = @1; 1 cas 1 b; 1 = @2; 1 get; 1 = b@2"),
     ("a comparison with absence creates", "1 cas 0 a; 1 = @1; 2 cas 0 b; 2 = not@1"),

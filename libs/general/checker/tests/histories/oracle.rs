@@ -2,6 +2,7 @@
 //! choice of the operations of unknown outcome, with a register of its own.
 
 use checker::{Answer, Call, End, Entry, Event, History, Limits, Operation, Verdict, check};
+use checker::register::State;
 use test_support::Dice;
 
 /// Whether some order of the calls is right: the slow judge.
@@ -10,12 +11,45 @@ fn has_an_order(calls: &[Call<'_>]) -> bool {
     any_order(&mut left, &None)
 }
 
-/// What a key holds: a value and how often it was changed since it was created.
+/// What a key holds: a value and its version.
 type Held = Option<(Vec<u8>, u64)>;
+
+/// What the judge knows of it: the version only once a write has said it.
+type Known = Option<(Vec<u8>, Option<u64>)>;
+
+/// What is known after `call`; `None` if it cannot end so. Where the store is free to choose a version, the judge assumes the one that
+/// suits the call.
+fn judge(call: &Call<'_>, known: &Known) -> Option<Known> {
+    let given = match call.end {
+        End::Answered(given) => Some(given),
+        End::Unknown => None,
+        End::Failed => return None,
+    };
+    let said = match given {
+        Some(Answer::Written { version }) => *version,
+        _ => None,
+    };
+    let expect = match call.operation {
+        Operation::CompareAndSet { expect, .. } => Some(*expect),
+        _ => None,
+    };
+    let suitable = match given {
+        Some(Answer::Value { version, .. } | Answer::Mismatch { actual: version }) => *version,
+        _ => expect.or(said.map(|version| version.saturating_sub(1))),
+    };
+    let held = known.clone().map(|(value, version)| (value, version.or(suitable).unwrap_or(1_000).max(1)));
+    let (answer, next) = execute(call.operation, &held, said.unwrap_or(1).max(1));
+    if given.is_some_and(|given| !agrees(given, &answer)) {
+        return None;
+    }
+    let has_compared = matches!(answer, Answer::Written { .. }) && expect.is_some() && held.is_some();
+    let is_known = matches!(known, Some((_, Some(_)))) || said.is_some() || has_compared;
+    Some(next.map(|(value, version)| (value, is_known.then_some(version))))
+}
 
 /// Whether `left` can be put into an order behind `held`, without those of unknown outcome that no answer
 /// needs.
-fn any_order(left: &mut Vec<&Call<'_>>, held: &Held) -> bool {
+fn any_order(left: &mut Vec<&Call<'_>>, held: &Known) -> bool {
     if left.iter().all(|call| call.end == End::Unknown) {
         return true;
     }
@@ -27,13 +61,7 @@ fn any_order(left: &mut Vec<&Call<'_>>, held: &Held) -> bool {
         if is_late {
             continue;
         }
-        let (answer, next) = execute(call.operation, held);
-        let right = match call.end {
-            End::Answered(given) => agrees(given, &answer),
-            End::Unknown => true,
-            End::Failed => false,
-        };
-        if right {
+        if let Some(next) = judge(call, held) {
             left.remove(place);
             let found = any_order(left, &next);
             left.insert(place, call);
@@ -45,10 +73,11 @@ fn any_order(left: &mut Vec<&Call<'_>>, held: &Held) -> bool {
     false
 }
 
-/// A register, written down once more: the full answer and what is held afterwards.
-fn execute(operation: &Operation, held: &Held) -> (Answer, Held) {
+/// A register, written down once more: the full answer and what is held afterwards. A new key gets the version `first`.
+fn execute(operation: &Operation, held: &Held, first: u64) -> (Answer, Held) {
     let at = held.as_ref().map_or(0, |(_, version)| *version);
-    let write = |value: Vec<u8>| (Answer::written(at + 1), Some((value, at + 1)));
+    let next = if at == 0 { first } else { at + 1 };
+    let write = |value: Vec<u8>| (Answer::written(next), Some((value, next)));
     match operation {
         Operation::Get { .. } => match held {
             None => (Answer::Absent, None),
@@ -131,7 +160,7 @@ fn correct(dice: &mut Dice, mix: Mix) -> History {
             _ => Operation::delete("k"),
         };
         let unknown = !operation.is_read() && dice.within(0..100) < mix.unknown;
-        let (mut answer, next) = execute(&operation, &held);
+        let (mut answer, next) = execute(&operation, &held, 1 + number % 3);
         // Of unknown outcome, it took effect at this moment or not at all.
         if !unknown || dice.within(0..2) == 0 {
             held = next;
@@ -260,21 +289,17 @@ fn a_failures_prefix_is_right() {
         failures += 1;
         let calls = history.calls();
         let core = &failure.core;
-        let mut held: Held = None;
+        let mut held: Known = None;
         for (order, &place) in core.prefix.iter().enumerate() {
             let call = &calls[place];
-            let (answer, next) = execute(call.operation, &held);
-            if let End::Answered(given) = call.end {
-                assert!(agrees(given, &answer), "round {round}: {history:?}");
-            }
-            held = next;
+            held = judge(call, &held).unwrap_or_else(|| panic!("round {round}: {history:?}"));
             let late = core.prefix[order + 1..].iter().any(|&later| {
                 calls[later].completed.is_some_and(|it| it < call.invoked) && answered(&calls[later])
             });
             assert!(!late, "round {round}: {history:?}");
         }
         assert!(!core.prefix.contains(&core.stuck) && core.candidates.contains(&core.stuck), "round {round}");
-        assert_eq!(core.states[0].version() == 0, held.is_none(), "round {round}: {history:?}");
+        assert_eq!(core.states[0] == State::Absent, held.is_none(), "round {round}: {history:?}");
     }
     assert!(failures > 500, "only {failures} failures");
 }
