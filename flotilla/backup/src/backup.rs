@@ -73,6 +73,8 @@ pub struct BackupOptions {
     pub without_files: bool,
     /// Whether to continue without the groups that have no quorum and the chunks whose nodes are down.
     pub allow_partial: bool,
+    /// Whether a chunk whose nodes are down fails the backup, for a caller that will try again. Otherwise the backup names its owner.
+    pub needs_all_chunks: bool,
     /// How long to wait for trees that are being imported or deleted.
     pub tree_timeout: Duration,
     /// The timeout for connecting and for one request for keys; by default 30 s and 10 s.
@@ -114,7 +116,7 @@ pub async fn prune_backups(
 /// Records the `new` backup as the cluster's last good one, unless it lacks something. One without files does not stand in for
 /// scheduled backups with files.
 pub async fn record_good_backup(context: &Context, options: &BackupOptions, new: &BackupReport) {
-    if new.manifest.damage.is_some() || new.manifest.describe_missing_keys().is_some() {
+    if !new.manifest.is_complete() || new.manifest.lacks_signing_key() {
         return;
     }
     let backup = BackupRecord::new(
@@ -213,7 +215,7 @@ async fn write_backup(context: &Context, options: &BackupOptions) -> Result<Back
     };
     let place = draft.final_path().clone();
     let (client, chunks) = (source.client.clone(), ChunkClient::new(&source.client, context).await?);
-    let chunks = Arc::new(chunks.skipping_unavailable(options.allow_partial));
+    let chunks = Arc::new(chunks.skipping_unavailable(!options.needs_all_chunks));
     let node_data = options.node_disk.data_on_disk_of(&draft);
     let writing =
         Box::pin(write_backup_contents(context, options, (source, chunks.as_ref()), draft, timeline, base));
@@ -282,25 +284,5 @@ async fn write_backup_contents(
     if let Some(timeline) = &timeline {
         check_not_rolled_back(&known, timeline.newest_first().map(|ranked| &ranked.backup))?;
     }
-    let manifest = write_snapshot(
-        (copied, ChunkSource::Cluster(chunk_client)),
-        known,
-        draft,
-        base,
-        pace,
-        &*context.observer,
-    )
-    .await?;
-    let key_shard = proto::shard_of(kvserver::SEALED_SIGNING_KEY.as_bytes(), manifest.shards);
-    if manifest.lacks_signing_key() && manifest.missing_shards.contains(&key_shard.0) {
-        context.observer.warn(
-            "ZooKeeper's and Kafka's chosen passwords, certificates for visitors and S3 keys will not work in a new cluster that is restored from this backup: the signing key is in a missing shard"
-        );
-    } else if manifest.lacks_signing_key() {
-        context.observer.warn(
-            "ZooKeeper's and Kafka's chosen passwords, certificates for visitors and S3 keys will not work in a new cluster that is restored from this backup: run `flotilla token recovery-key --to \
-             FILE` once with an admin's token, and keep that file apart from the backups"
-        );
-    }
-    Ok(manifest)
+    write_snapshot((copied, ChunkSource::Cluster(chunk_client)), known, draft, base, pace, &*context.observer).await
 }

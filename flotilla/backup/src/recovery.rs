@@ -124,11 +124,6 @@ async fn write_backup(
         observer,
     )
     .await?;
-    if manifest.lacks_signing_key() && recovery_key.is_none() {
-        observer.warn(
-            "ZooKeeper's and Kafka's chosen passwords, certificates for visitors and S3 keys will not work after a restore of this backup: repeat the command with --recovery-key FILE"
-        );
-    }
     Ok(BackupReport { folder, manifest })
 }
 

@@ -199,7 +199,7 @@ impl<'a> DatedBackupsFolder<'a> {
 }
 
 /// The backups of `timeline` that may go, the newest first. These stay, with all that they build on: the `protected` ones, the latest
-/// `keep` that are intact, and the latest that has the files or trees which `made` lacks.
+/// `keep` that are intact, and the latest that has the files, trees or values which `made` lacks.
 async fn select_displaced<'a>(
     made: &StoredBackup,
     timeline: &'a SortedBackupList,
@@ -225,8 +225,11 @@ async fn select_displaced<'a>(
         left -= u32::from(may_go && is_alike && !is_order_unknown && verifier.is_intact(backup).await);
         staying.push(backup.clone());
     }
-    let criteria: [fn(&BackupManifest) -> bool; 2] =
-        [BackupManifest::has_whole_files, |it| it.missing_trees.is_empty() && !it.is_partial()];
+    let criteria: [fn(&BackupManifest) -> bool; 3] = [
+        BackupManifest::has_whole_files,
+        |it| it.missing_trees.is_empty() && !it.is_partial(),
+        BackupManifest::is_complete,
+    ];
     for is_whole in criteria.into_iter().filter(|is_whole| !is_whole(&made.manifest)) {
         for RankedBackup { backup, .. } in timeline.newest_first() {
             if is_whole(&backup.manifest) && verifier.is_intact(backup).await {

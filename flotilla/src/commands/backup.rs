@@ -45,7 +45,8 @@ are numbered, so a wrong clock does not change which are the latest; `flotilla b
 An s3:// address needs AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL or AWS_REGION; AWS_SESSION_TOKEN and
 AWS_CA_BUNDLE are optional. With such an address or a passphrase, TMPDIR needs room for a copy of all keys.
 
-S3 keys and chosen passwords work after a restore into a new cluster only if `flotilla token recovery-key` was run before the backup.
+S3 keys and chosen passwords need the cluster's signing key. The backup has that only if the cluster has a recovery key, from
+`flotilla cluster create` or `flotilla token recovery-key`.
 
 If the cluster requires tokens, the command needs one with the role backup or admin.
 
@@ -53,7 +54,7 @@ Exit codes:
   0  done
   1  failed, or `check` has found that the backup does not restore
   2  the command line is wrong
-  3  the backup restores, but lacks the shards, the trees, or chunks of the items, that are named
+  3  the backup restores, but lacks what is named: shards, trees, values, chunks or the signing key
   129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it";
 
 const DELETE_HELP: &str =
@@ -95,7 +96,7 @@ struct BackupArgs {
     /// Leave out buckets, files, topics, logs and metrics
     #[arg(long)]
     without_files: bool,
-    /// Go on without the groups that have no quorum and the chunks whose nodes are down, and name what is missing
+    /// Go on without the groups that have no quorum, and name what is missing
     #[arg(long)]
     allow_partial: bool,
     /// How long to wait for a tree that is being imported or deleted
@@ -104,6 +105,9 @@ struct BackupArgs {
     /// Run as the child of a node, which records the backup, and cancels it by closing standard input
     #[arg(long, hide = true)]
     scheduled: bool,
+    /// Fail rather than leave out a chunk whose nodes are down
+    #[arg(long, hide = true)]
+    needs_all_chunks: bool,
     #[command(flatten)]
     node_disk: NodeDiskArgs,
     #[command(flatten)]
@@ -199,6 +203,7 @@ impl BackupArgs {
             rate,
             without_files,
             allow_partial,
+            needs_all_chunks: self.needs_all_chunks,
             tree_timeout,
             timeout,
             node_disk,

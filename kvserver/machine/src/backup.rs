@@ -50,6 +50,15 @@ pub enum BackupRecord<'a> {
         /// Its version and value; `None` if it was deleted.
         held: Option<(Version, &'a [u8])>,
     },
+    /// A key that exists, but whose value no replica has.
+    LostKey {
+        /// Its shard.
+        shard: ShardId,
+        /// Its space.
+        space: SpaceId,
+        /// The key.
+        key: &'a [u8],
+    },
     /// A key's expiry.
     Stay {
         /// The key's shard.
@@ -214,6 +223,7 @@ fn to_backup_record(
         MachineStateRecord::KeyGone { shard, key } | MachineStateRecord::KeyAbsent { shard, key } => {
             key_to_backup_record(shard, space, key, None)?
         }
+        MachineStateRecord::KeyLost { shard, key } => Some(BackupRecord::LostKey { shard, space, key }),
         MachineStateRecord::Spaces { known } => {
             Some(BackupRecord::Spaces(proto::decode(known).map_err(|error| error.to_string())?))
         }

@@ -103,6 +103,8 @@ pub(super) enum MachineStateRecord<'a> {
         created: Revision,
         modified: Revision,
     },
+    /// Takes back the key's record earlier in this chunk, because no replica has its value. Only in the chunks of a backup.
+    KeyLost { shard: ShardId, key: &'a [u8] },
 }
 
 impl MachineStateRecord<'_> {
@@ -115,6 +117,7 @@ impl MachineStateRecord<'_> {
             | Self::KeyInExtents { shard, .. }
             | Self::KeyGone { shard, .. }
             | Self::KeyAbsent { shard, .. }
+            | Self::KeyLost { shard, .. }
             | Self::Session { shard, .. }
             | Self::SessionGone { shard, .. }
             | Self::Event { shard, .. }
@@ -134,6 +137,7 @@ impl MachineStateRecord<'_> {
             }
             Self::KeyGone { key: bytes, .. }
             | Self::KeyAbsent { key: bytes, .. }
+            | Self::KeyLost { key: bytes, .. }
             | Self::Event { key: bytes, .. }
             | Self::Session { answers: bytes, .. }
             | Self::Spaces { known: bytes } => bytes.len(),
@@ -391,6 +395,16 @@ impl<'a> ChunkWriter<'a> {
         let references = std::mem::take(&mut self.references);
         (self.into_bytes(), references)
     }
+}
+
+/// Adds to a backup's whole `chunk` that the value `lost` in it is only a placeholder.
+pub fn mark_value_lost(chunk: &mut Vec<u8>, lost: ValueId<'_>) {
+    let ValueId { shard, space, key, .. } = lost;
+    if let Some(version) = chunk.first_mut() {
+        *version = format_version_for_space(space).max(*version);
+    }
+    MachineStateRecord::Space { space }.encode(chunk);
+    MachineStateRecord::KeyLost { shard, key }.encode(chunk);
 }
 
 /// # Panics

@@ -82,6 +82,7 @@ mod value_id;
 mod write;
 
 pub use author::{WriteAuthor, encode_authored};
+pub use chunk::mark_value_lost;
 pub use backup::{
     BackupRecord, KeyExpiry, ShardSummaryUpdate, backup_records, shard_revisions, shard_summary_updates,
 };

@@ -228,6 +228,7 @@ fn load_shard_record(
             shard.events.verify_copied_events(floor, revision)?
         }
         MachineStateRecord::Time { .. }
+        | MachineStateRecord::KeyLost { .. }
         | MachineStateRecord::State { .. }
         | MachineStateRecord::Cleared { .. }
         | MachineStateRecord::Space { .. }

@@ -5,7 +5,7 @@ use super::local::LocalReplicas;
 use super::write_pause::pause_duration;
 use crate::service::ReplicaBackupReply;
 use bytes::Bytes;
-use kvserver_machine::KvMachine;
+use kvserver_machine::{KvMachine, ValueId, mark_value_lost};
 use operations::{BackupRequest, BackupStep, Command};
 use proto::{Epoch, ShardCopyId, ShardId, ShardSet};
 use raftstore::{CallRejection, PinnedChunk, RaftRole};
@@ -86,14 +86,19 @@ impl Replica {
         }
     }
 
-    /// An unreadable value ends the copy, which its caller abandons without a word.
+    /// A lost value is sent as such. Any other that cannot be read ends the copy, which its caller abandons without a word.
     async fn read_backup_chunk(
         &self,
         copy: ShardCopyId,
         (chunk, remaining): &(PinnedChunk, u64),
     ) -> ReplicaBackupReply {
-        match self.group.read_chunk(chunk).await {
-            Ok(bytes) => ReplicaBackupReply::Piece { bytes, remaining: *remaining },
+        match self.group.read_damaged_chunk(chunk).await {
+            Ok((mut bytes, lost)) => {
+                for id in lost {
+                    mark_value_lost(&mut bytes, ValueId::decode(id).expect("this machine has named the value"));
+                }
+                ReplicaBackupReply::Piece { bytes, remaining: *remaining }
+            }
             Err(error) => {
                 self.end_backup(copy);
                 ReplicaBackupReply::Refused(error.to_string())

@@ -66,6 +66,30 @@ impl<M: Machine + ?Sized> Group<M> {
         waiting.try_acquire_many_owned(bytes.min(WAITING_REPLY_BYTES_MAX / 2) as u32).ok()
     }
 
+    /// As [`read_chunk`](Self::read_chunk), with zeros in place of each value that a majority of the voters has lost. Also returns
+    /// the [ids](raftstore_machine::ColdValue::id) of those. It does not wait for the others, because one that needs a snapshot gets
+    /// none while the value is missing.
+    ///
+    /// # Errors
+    /// If a value cannot be read for another reason.
+    pub async fn read_damaged_chunk<'a>(
+        &self,
+        pinned: &'a PinnedChunk,
+    ) -> Result<(Vec<u8>, Vec<&'a [u8]>), ValueReadError> {
+        let mut values = Vec::new();
+        let mut lost = Vec::new();
+        for (read, (_, gap)) in self.read_values(&pinned.values).await.into_iter().zip(&pinned.chunk.gaps) {
+            values.push(match read {
+                Err(error) if error.is_probably_lost() => {
+                    lost.push(&gap.id[..]);
+                    vec![0; gap.length()].into()
+                }
+                read => read?,
+            });
+        }
+        Ok((pinned.chunk.fill(&values), lost))
+    }
+
     /// The whole chunk; see [`read_values`](Self::read_values).
     ///
     /// # Errors

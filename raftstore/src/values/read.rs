@@ -33,7 +33,17 @@ pub struct PinnedValue {
 #[error("value cannot be read from disk: {why}")]
 pub struct ValueReadError {
     pub(super) why: String,
-    pub(super) is_lost: bool,
+    pub(super) loss: ValueLoss,
+}
+
+/// How sure it is that no intact copy of a value exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ValueLoss {
+    Unproven,
+    /// A majority of the voters has none.
+    Probable,
+    /// No replica that was to be asked has one.
+    Certain,
 }
 
 /// One read, with the records in it by their position in the caller's list.
@@ -52,7 +62,12 @@ type ReadResult = Result<Bytes, ValueReadError>;
 impl ValueReadError {
     /// Whether every replica that was to be asked has confirmed that it has no intact copy.
     pub fn is_lost(&self) -> bool {
-        self.is_lost
+        self.loss == ValueLoss::Certain
+    }
+
+    /// Whether at least a majority of the voters has. The others are silent, or at another revision.
+    pub(crate) fn is_probably_lost(&self) -> bool {
+        self.loss >= ValueLoss::Probable
     }
 }
 
@@ -130,7 +145,7 @@ pub(super) async fn read_records(records: &[FileRecord<'_>]) -> Vec<ReadResult> 
             job.into_iter().flatten().for_each(|(at, result)| results[at] = Some(result));
         }
     }
-    let lost = || Err(ValueReadError { why: "the thread that read it has failed".into(), is_lost: false });
+    let lost = || Err(ValueReadError { why: "the thread that read it has failed".into(), loss: ValueLoss::Unproven });
     results.into_iter().map(|result| result.unwrap_or_else(lost)).collect()
 }
 
@@ -162,7 +177,8 @@ fn read_or_report(file: &ValueFile, at: ValueLocation) -> ReadResult {
         }
         let is_forbidden =
             matches!(&error, DiskError::Io { error, .. } if error.kind() == ErrorKind::PermissionDenied);
-        ValueReadError { why: error.to_string(), is_lost: error.is_damage() && !is_forbidden }
+        let loss = if error.is_damage() && !is_forbidden { ValueLoss::Certain } else { ValueLoss::Unproven };
+        ValueReadError { why: error.to_string(), loss }
     })
 }
 

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use openraft::async_runtime::WatchReceiver;
+use super::read::ValueLoss;
 use proto::{GroupId, NodeId};
 use raftstore_machine::{ColdValue, ValueCaching};
 use std::collections::BTreeSet;
@@ -35,7 +36,7 @@ pub(super) type SilentMembers = Mutex<BTreeSet<NodeId>>;
 /// Why the other members have supplied no value.
 enum FetchError {
     /// None has sent it. Names a member that has not confirmed the loss, if there is one.
-    Missing(Option<NodeId>),
+    Missing(Option<NodeId>, ValueLoss),
     /// These have sent different bytes, and no majority agrees.
     Disputed(NodeId, NodeId),
     /// The disk has failed to record that this replica takes this copy.
@@ -118,19 +119,20 @@ impl ValueReader {
                 (Err(FetchError::Disputed(one, other)), result) => {
                     let why =
                         format!("{one} and {other} have different copies of key {}; write it again", key());
-                    *result = Err(ValueReadError { why, is_lost: false });
+                    *result = Err(ValueReadError { why, loss: ValueLoss::Unproven });
                 }
                 (Err(FetchError::Unrecorded(error, bytes)), result) => {
                     copies.unrecorded.push((at, bytes));
-                    *result = Err(ValueReadError { why: error.to_string(), is_lost: false });
+                    *result = Err(ValueReadError { why: error.to_string(), loss: ValueLoss::Unproven });
                 }
-                (Err(FetchError::Missing(undecided)), Err(ValueReadError { why, is_lost })) => {
+                (Err(FetchError::Missing(undecided, elsewhere)), Err(ValueReadError { why, loss })) => {
                     *why = format!("{why}, and no other replica sent key {}", key());
                     if let Some(node) = undecided {
-                        (*why, *is_lost) = (format!("{why}; {node} may still have it"), false);
+                        *why = format!("{why}; {node} may still have it");
                     }
+                    *loss = elsewhere.min(*loss);
                 }
-                (Err(FetchError::Missing(_)), Ok(_)) => {}
+                (Err(FetchError::Missing(..)), Ok(_)) => {}
             }
         }
         copies
@@ -160,7 +162,7 @@ impl ValueReader {
             )
         };
         let question = self.encode_question(value);
-        let (range, mut copies, mut undecided) = (value.range(), Vec::<(NodeId, Bytes)>::new(), None);
+        let (range, mut copies, mut undecided) = (value.range(), Vec::<(NodeId, Bytes)>::new(), Vec::new());
         for node in members {
             match self.call_member(node, question.clone(), silent).await {
                 Some(whole) if whole.len() >= range.end => {
@@ -176,14 +178,22 @@ impl ValueReader {
                     }
                 }
                 Some(_) => {}
-                None => undecided = Some(node),
+                None => undecided.push(node),
             }
         }
-        let (last, bytes) = copies.pop().ok_or(FetchError::Missing(undecided))?;
+        let Some((last, bytes)) = copies.pop() else {
+            let undecided_voters = undecided.iter().filter(|node| voters.contains(node)).count();
+            let loss = match undecided.is_empty() {
+                true => ValueLoss::Certain,
+                false if 2 * undecided_voters < voters.len() => ValueLoss::Probable,
+                false => ValueLoss::Unproven,
+            };
+            return Err(FetchError::Missing(undecided.pop(), loss));
+        };
         if let Some((other, _)) = copies.iter().find(|(_, copy)| *copy != bytes) {
             return Err(FetchError::Disputed(*other, last));
         }
-        self.accept_copy(bytes, undecided.is_none()).await
+        self.accept_copy(bytes, undecided.is_empty()).await
     }
 
     pub(super) fn encode_question(&self, value: &ColdValue) -> Bytes {
@@ -241,7 +251,7 @@ impl ValueReader {
         };
         match read_pinned(pinned.as_slice()).await.pop().transpose() {
             Ok(head) => Ok([&head.unwrap_or_default()[..], &rest].concat().into()),
-            Err(error) if error.is_lost => Ok(Bytes::new()),
+            Err(error) if error.is_lost() => Ok(Bytes::new()),
             Err(error) => Err(CallRejection::Unavailable(error.to_string())),
         }
     }

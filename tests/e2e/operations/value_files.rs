@@ -172,7 +172,8 @@ async fn verify_repairs_or_fails() {
     .await;
 }
 
-/// `flotilla damage` names lost values and gives them up: a Redis key whole, and metadata only on request.
+/// `flotilla damage` names lost values and gives them up: a Redis key whole, and metadata only on request. Until then, backups and
+/// restore points have everything else.
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_values_are_named_and_given_up() {
     let (cluster, ports) = start_redis(one_node().with(&["value_memory_bytes_max=1"])).await;
@@ -202,6 +203,14 @@ async fn lost_values_are_named_and_given_up() {
     }
     until("status reports the loss", async || cluster.cli().run("status").await.code() == Some(1)).await;
     assert_eq!(cluster.cli().text("kv list --keys-only").await, "a b\n");
+
+    let (backup, points) = (cluster.path("backup"), cluster.path("points"));
+    cluster.cli().run(&format!("backup {backup}")).await.expect(3, &["lacks 4 keys"]);
+    cluster.flotilla(3, &["restore-point", "record", &points, "--count", "2", "--every", "1s"]).await;
+    let restored = Cluster::start(one_node()).await;
+    restored.cli().run(&format!("restore {points} --at latest")).await.expect(0, &["lacks 4 keys"]);
+    assert_eq!(restored.cli().text("kv list --keys-only").await, "");
+    assert_file(&restored.api(1), "kept", &photo).await;
 
     assert!(cluster.cli().text("damage give-up --yes").await.ends_with("3 items are given up\n"));
     assert_eq!(client.get("a b").await.expect("it is read"), None);

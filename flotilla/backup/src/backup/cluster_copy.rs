@@ -29,6 +29,7 @@ use operations::BackupStep;
 use proto::{Epoch, GroupId, GroupKnownSpaces, NodeId, ShardId, ShardSet, ShardState};
 use raftstore::{SystemClock, WallClockSource};
 use std::borrow::Borrow;
+use key_files::backup_entry::EntrySortKey;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -70,6 +71,19 @@ impl<G: Borrow<PartialGroupSnapshot>> ClusterSnapshot<G> {
     /// The highest revision or lease id in the data.
     pub(crate) fn highest_revision(&self) -> u64 {
         self.group_snapshots().map(|group| group.highest_revision).max().unwrap_or(0)
+    }
+
+    /// How many keys it lacks because their values are lost.
+    pub(crate) fn count_lost_values(&self) -> u64 {
+        let mut count = 0;
+        for (index, group) in self.group_snapshots().enumerate() {
+            let is_included = |key: &&EntrySortKey| {
+                self.moment.owners.get(key.shard as usize) == Some(&Some(index))
+                    && self.moment.listed.iter().any(|space| space.id == key.space)
+            };
+            count += group.lost_keys.iter().filter(is_included).count() as u64;
+        }
+        count
     }
 
     /// The revision of each tree, by name, at the group that served it.

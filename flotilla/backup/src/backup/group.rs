@@ -54,6 +54,8 @@ pub(crate) struct PartialGroupSnapshot {
     pub(crate) tree_revisions: BTreeMap<(ShardId, String), u64>,
     /// The names in the keys that look like the root of an incomplete tree. A copy does not say which space is that of the trees.
     pub(crate) incomplete_roots: BTreeMap<EntrySortKey, String>,
+    /// The keys whose values are lost. `keys` has them as deleted.
+    pub(crate) lost_keys: BTreeSet<EntrySortKey>,
     /// Versions and values.
     pub(crate) keys: EntrySpool<(u64, Vec<u8>)>,
     /// Expiries of the keys that have one.
@@ -95,6 +97,7 @@ impl PartialGroupSnapshot {
             revisions: BTreeMap::new(),
             tree_revisions: BTreeMap::new(),
             incomplete_roots: BTreeMap::new(),
+            lost_keys: BTreeSet::new(),
             keys: EntrySpool::new(folder)?,
             stays: EntrySpool::new(folder)?,
             sequences: EntrySpool::new(folder)?,
@@ -170,6 +173,7 @@ impl PartialGroupSnapshot {
                     self.sequences.clear_shard(shard.0);
                     self.leases.retain(|lease, _| lease.shard() != shard);
                     self.incomplete_roots.retain(|root, _| root.shard != shard.0);
+                    self.lost_keys.retain(|lost| lost.shard != shard.0);
                 }
                 BackupRecord::Key { shard, space, key, held } => {
                     if TreeRoot::parse(key).is_some() {
@@ -180,7 +184,14 @@ impl PartialGroupSnapshot {
                         };
                     }
                     let held = held.map(|(version, value)| (version.0, value.to_vec()));
-                    self.keys.add_entry(place(KeyOrSequenceKind::Key, shard, space, key), held)?;
+                    let place = place(KeyOrSequenceKind::Key, shard, space, key);
+                    self.lost_keys.remove(&place);
+                    self.keys.add_entry(place, held)?;
+                }
+                BackupRecord::LostKey { shard, space, key } => {
+                    let place = place(KeyOrSequenceKind::Key, shard, space, key);
+                    self.lost_keys.insert(place.clone());
+                    self.keys.add_entry(place, None)?;
                 }
                 BackupRecord::Stay { shard, space, key, stay } => {
                     self.has_deadlines |= matches!(stay, Some(KeyExpiry::Until(_)));

@@ -169,6 +169,11 @@ impl BackupManifest {
         self.missing_shards.iter().copied().filter(|shard| *shard < SHARDS_MAX).map(ShardId).collect()
     }
 
+    /// Whether it has all data of its cluster, apart from files that it was told to leave out.
+    pub fn is_complete(&self) -> bool {
+        self.damage.is_none() && self.describe_missing_keys().is_none()
+    }
+
     /// Says which shards, which trees and how many other keys it lacks, if any.
     pub fn describe_missing_keys(&self) -> Option<String> {
         let (count, all, shards) = (self.missing_shards.len(), self.shards, self.missing_shard_set());
@@ -213,7 +218,7 @@ impl BackupManifest {
     }
 
     /// Whether its cluster had a signing key that a restore cannot bring back.
-    pub(crate) fn lacks_signing_key(&self) -> bool {
+    pub fn lacks_signing_key(&self) -> bool {
         self.recovery_key.is_none() && self.spaces.iter().any(|space| space.name == access::SIGNING_SPACE)
     }
 

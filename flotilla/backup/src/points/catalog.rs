@@ -82,7 +82,7 @@ impl PointSummary {
             stored_bytes: position.stored_bytes,
             keys: manifest.keys,
             bytes: manifest.bytes.saturating_add(manifest.file_bytes().unwrap_or(0)),
-            is_complete: manifest.damage.is_none() && manifest.describe_missing_keys().is_none(),
+            is_complete: manifest.is_complete(),
             has_whole_files: manifest.has_whole_files(),
         })
     }

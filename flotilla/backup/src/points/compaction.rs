@@ -11,6 +11,7 @@ use crate::backup::node_disk::NodeDisk;
 use crate::error::Error;
 use crate::format::draft::{draft_target, lock_abandoned_draft};
 use crate::observer::Observer;
+use crate::random_id::random_u64;
 use crate::retention::removal::{REMOVED, ignore_absence, remove_if};
 use crate::store::point_name::{DAMAGED, PointKey, PointName};
 use shardctrler::PointRetention;
@@ -24,6 +25,10 @@ use tokio::task::yield_now;
 const SCRUB_BYTES_PER_PASS: u64 = 1 << 20;
 /// within these limits: a quarter of an hour and a day, at a point a minute.
 pub(super) const SCRUB_PASSES: RangeInclusive<u64> = 15..=1_440;
+
+/// The other points are verified in turn, and each is followed by one pass without any for so many of its bytes: 22 GiB a day, at a
+/// point a minute.
+const OLD_SCRUB_BYTES_PER_PASS: u64 = 16 << 20;
 
 /// Each removal lists the folder, so a backlog is spread over several passes.
 const REMOVALS_PER_PASS_MAX: usize = 256;
@@ -46,6 +51,8 @@ pub(super) struct PointCompaction {
     passes: u64,
     /// The pass in which each link of the latest chain is next verified.
     scrub_due: HashMap<PointName, u64>,
+    /// The older point that was verified last, and the pass in which the next one is.
+    old_scrub: Option<(PointKey, u64)>,
     /// By the rewrite's base, since the point to be made full changes as others expire.
     backoffs: HashMap<Option<PointKey>, RewriteBackoff>,
     pub(super) node_disk: NodeDisk,
@@ -59,6 +66,7 @@ impl PointCompaction {
             observer,
             passes: 0,
             scrub_due: HashMap::new(),
+            old_scrub: None,
             backoffs: HashMap::new(),
             node_disk: NodeDisk::default(),
         }
@@ -75,6 +83,7 @@ impl PointCompaction {
         self.backoffs.retain(|base, _| base.is_none_or(|key| self.catalog.find_point(key).is_some()));
         let cleaned = self.remove_leftovers();
         self.scrub_latest_chain().await?;
+        self.scrub_older_point().await?;
         let plan =
             if may_prune() { plan_pruning(&self.catalog.points, &self.rule) } else { PruningPlan::default() };
         // A full destination fails the rewrites, and needs the removals all the more.
@@ -103,6 +112,22 @@ impl PointCompaction {
             }
         }
         Ok(())
+    }
+
+    /// Verifies the next point that the latest does not build on. A new recorder begins at any, so that one which runs only briefly
+    /// does not always read the same.
+    async fn scrub_older_point(&mut self) -> Result<(), Error> {
+        let is_older = |point: &&CatalogPoint| point.is_intact() && !self.scrub_due.contains_key(&point.name);
+        let older = Vec::from_iter(self.catalog.points.iter().filter(is_older));
+        let next = match self.old_scrub {
+            Some((_, due_pass)) if self.passes < due_pass => return Ok(()),
+            Some((last, _)) => older.partition_point(|point| point.name.key <= last),
+            None => random_u64() as usize,
+        };
+        let Some(point) = next.checked_rem(older.len()).map(|index| older[index]) else { return Ok(()) };
+        let name = point.name;
+        self.old_scrub = Some((name.key, self.passes + point.summary.stored_bytes / OLD_SCRUB_BYTES_PER_PASS));
+        self.catalog.verify_generation(name, &*self.observer).await.map(drop)
     }
 
     /// Goes on after a failure: a disk that is too small for a new full point needs thinning all the more.

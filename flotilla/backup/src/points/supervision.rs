@@ -62,7 +62,7 @@ pub async fn warn_of_missing_recovery_key(context: &Context) -> Result<(), Error
 /// The record of `point`, or why it does not count as the cluster's last one.
 pub fn good_point_record(options: &RecorderOptions, point: &RecordedPoint) -> Result<BackupRecord, String> {
     let location = options.folder.with_address(&point.folder).absolute_address();
-    if point.manifest.damage.is_some() || point.manifest.describe_missing_keys().is_some() {
+    if !point.manifest.is_complete() {
         return Err(format!("the point lacks data, which `flotilla backup check` names: {location}"));
     }
     Ok(BackupRecord::new(point.taken_ms, &location))

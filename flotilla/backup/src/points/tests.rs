@@ -169,6 +169,24 @@ async fn damage_leads_to_a_full_point() {
     }
 }
 
+/// Damage is also found in a point on which the latest does not build.
+#[tokio::test]
+async fn older_points_are_scrubbed_in_turn() {
+    let (_folder, mut recorder) = record_points("all:1h", 4).await;
+    std::fs::write(recorder.list()[3].folder.join("part-00001.gz"), "damaged").unwrap();
+    assert!(recorder.folder.latest_chain().await.unwrap().is_none());
+    recorder.record(1).await;
+    assert!(recorder.list()[4].is_full);
+    std::fs::write(recorder.list()[2].folder.join("part-00001.gz"), "damaged").unwrap();
+    assert!(recorder.list()[2].problem.is_none());
+    let mut compaction = recorder.folder.new_compaction();
+    for _ in 0..3 {
+        compaction.run_pass(&|| false).await.unwrap();
+    }
+    let is_damaged = recorder.list().into_iter().map(|point| point.problem.is_some());
+    assert_eq!(Vec::from_iter(is_damaged), [false, false, true, true, false]);
+}
+
 /// What a killed process has left is removed, but not the draft of a live one.
 #[tokio::test]
 async fn only_abandoned_drafts_are_removed() {

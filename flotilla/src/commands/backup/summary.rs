@@ -8,6 +8,10 @@ use service_cli::output::OutputFormat;
 use service_cli::terminal::format_bytes;
 use std::path::Path;
 
+const NO_SIGNING_KEY: &str = "the backup lacks the signing key, so S3 keys, chosen passwords and certificates for visitors would not \
+                              work in a new cluster: give the cluster a recovery key with `flotilla token recovery-key --to FILE`, or \
+                              pass that file to `flotilla recover` as --recovery-key";
+
 /// The result of a command that has written a backup, as text and as JSON.
 pub(crate) fn summarize_backup(manifest: &BackupManifest, place: &Path) -> (String, Value) {
     let BackupManifest { keys, bytes, .. } = *manifest;
@@ -26,13 +30,21 @@ pub(crate) fn print_summary(
     let damage = manifest.damage.as_ref();
     let json = with_missing_keys(with_file_bytes(json, manifest), manifest);
     let printed = output.write_text_or_json(text, with_damage(json, damage));
-    if let Some(missing) = manifest.describe_missing_keys() {
-        let damaged = damage.map(|damage| format!("\n{damage}")).unwrap_or_default();
-        return Err(Failure::Exit(DAMAGED_EXIT_CODE, missing + &damaged));
+    match describe_gaps(manifest) {
+        Some(gaps) => Err(Failure::Exit(DAMAGED_EXIT_CODE, gaps)),
+        None => Ok(printed?),
     }
-    let Some(damage) = damage else { return Ok(printed?) };
-    let advice = "everything else restores; `flotilla damage list` shows what the cluster has lost";
-    Err(Failure::Exit(DAMAGED_EXIT_CODE, format!("{damage}\n{advice}")))
+}
+
+/// All that a restore of the backup would not bring back.
+fn describe_gaps(manifest: &BackupManifest) -> Option<String> {
+    let mut gaps = Vec::from_iter(manifest.describe_missing_keys());
+    gaps.extend(manifest.damage.iter().map(ToString::to_string));
+    if manifest.damage.is_some() || manifest.lost_values.is_some() {
+        gaps.push("everything else restores; `flotilla damage list` shows what the cluster has lost".to_owned());
+    }
+    gaps.extend(manifest.lacks_signing_key().then(|| NO_SIGNING_KEY.to_owned()));
+    (!gaps.is_empty()).then(|| gaps.join("\n"))
 }
 
 /// The JSON object `summary`, with the `damage` if there is any.
@@ -53,6 +65,9 @@ pub(crate) fn with_missing_keys(mut summary: Value, manifest: &BackupManifest) -
     }
     if let Some(count) = manifest.lost_values {
         summary["lost_values"] = json!(count);
+    }
+    if manifest.lacks_signing_key() {
+        summary["lacks_signing_key"] = true.into();
     }
     summary
 }
@@ -78,9 +93,8 @@ pub(crate) fn print_check(
     BackupCheckReport { manifest, chain_length }: &BackupCheckReport,
     output: OutputFormat,
 ) -> Result<(), Failure> {
-    let BackupManifest { keys, taken, damage, .. } = manifest;
-    let verdict =
-        if damage.is_some() || manifest.describe_missing_keys().is_some() { "readable" } else { "good" };
+    let BackupManifest { keys, taken, .. } = manifest;
+    let verdict = if describe_gaps(manifest).is_some() { "readable" } else { "good" };
     let (files, key) = (describe_files(manifest), describe_recovery_key(manifest));
     let text = format!("{keys} keys{files} as of {taken}, in {chain_length} {verdict} backups{key}");
     print_summary(output, text, json!({"keys": keys, "taken": taken, "backups": chain_length}), manifest)

@@ -17,6 +17,9 @@ use tokio::process::Command;
 /// The exit code for a backup that restores, but with damaged items or missing shards.
 pub(crate) const DAMAGED_EXIT_CODE: u8 = 3;
 
+/// A backup with a gap counts as that of its period. So this many attempts, about 20 minutes, wait for the nodes that have a chunk.
+const CHUNK_ATTEMPTS_MAX: u32 = 10;
+
 /// What a node passes to its backups.
 #[derive(Clone)]
 pub(crate) struct BackupLauncher {
@@ -56,6 +59,7 @@ impl BackupLauncher {
         let (mut command, folder) = self.build_command(&["backup"], &schedule.destination, node, api)?;
         command.args(["--dated", "--since=last", "--keep", &schedule.keep.to_string()]);
         command.args(schedule.without_files.then_some("--without-files"));
+        command.args((state.failures < CHUNK_ATTEMPTS_MAX).then_some("--needs-all-chunks"));
         let has_used_folder = state.completed.is_some()
             || state.last_good.as_ref().is_some_and(|good| Path::new(&good.location).starts_with(&folder));
         command.args(has_used_folder.then_some("--expect-folder"));

@@ -294,7 +294,32 @@ async fn damaged_values_are_fetched_from_other_replicas() {
     store.verify().await;
 }
 
-/// A value that no replica has fails only its own reads, stops no node, and is replaced by a write. A replica that needs a snapshot
+/// Copies the first group at `node` as a backup does. Returns the keys whose values are sent as lost, or the refusal.
+async fn copy_for_backup(store: &TieredCluster, node: u64, copy: ShardCopyId) -> Result<Vec<Vec<u8>>, String> {
+    let send = |ask| send_backup_request(&store.cluster, node, (node, 1), ask);
+    assert!(matches!(send(BackupOperation::Begin(copy)).await, ReplicaBackupReply::Begun { .. }));
+    let mut lost = Vec::new();
+    for number in 0.. {
+        let (bytes, remaining) =
+            match send(BackupOperation::Next { copy, number, bytes_max: 1 << 20, is_exact: false }).await {
+                ReplicaBackupReply::Piece { bytes, remaining } => (bytes, remaining),
+                ReplicaBackupReply::Refused(why) => return Err(why),
+                other => panic!("{other:?}"),
+            };
+        for record in kvserver::machine::backup_records(&bytes).unwrap() {
+            if let kvserver::machine::BackupRecord::LostKey { key, .. } = record.unwrap() {
+                lost.push(key.to_vec());
+            }
+        }
+        if remaining == 0 {
+            break;
+        }
+    }
+    send(BackupOperation::End(copy)).await;
+    Ok(lost)
+}
+
+/// A value that no replica has fails only its own reads, stops no node and no backup, and is replaced by a write. A replica that needs a snapshot
 /// gets it then.
 #[tokio::test(start_paused = true)]
 async fn a_lost_value_is_reported_and_can_be_replaced() {
@@ -318,19 +343,15 @@ async fn a_lost_value_is_reported_and_can_be_replaced() {
         let (_, error) = store.cluster.ask_node(node, Method::GET, "/v1/kv?prefix=l&timeout=500", "").await;
         assert!(error.to_string().contains("no other replica sent key lost in"), "n{node}: {error}");
     }
-    // More than a replica serves at once: a failed copy must end.
-    for copy in (0..40).map(ShardCopyId) {
-        let send = |ask| send_backup_request(&store.cluster, leader, (leader, 1), ask);
-        assert!(matches!(send(BackupOperation::Begin(copy)).await, ReplicaBackupReply::Begun { .. }));
-        let next = |number| send(BackupOperation::Next { copy, number, bytes_max: 1 << 20, is_exact: false });
-        for number in 0.. {
-            match next(number).await {
-                ReplicaBackupReply::Piece { remaining: 1.., .. } => {}
-                ReplicaBackupReply::Refused(why) if why.contains("key lost in") => break,
-                other => panic!("{other:?}"),
-            }
-        }
+    assert_eq!(copy_for_backup(&store, leader, ShardCopyId(0)).await, Ok(vec![b"lost".to_vec()]));
+    // Without a majority's word, a copy fails. These are more than a replica serves at once, so each must end.
+    let other_holder = 6 - leader - emptied;
+    store.cluster.stop_node(other_holder).await;
+    for copy in (1..40).map(ShardCopyId) {
+        let refusal = copy_for_backup(&store, leader, copy).await.unwrap_err();
+        assert!(refusal.contains("key lost in"), "{refusal}");
     }
+    store.cluster.start_node(other_holder).await;
     store.until("the loss is counted", || store.stats(leader).unreadable == 1).await;
     assert_eq!(store.client.get(key(5)).await.unwrap().unwrap().bytes, value(5, 2));
     store.client.put("lost", "again").await.unwrap();
