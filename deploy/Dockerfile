@@ -44,7 +44,7 @@ ENV FLOTILLA_DATA=/var/lib/flotilla/data FLOTILLA_NODES=127.0.0.1:7101
 VOLUME /var/lib/flotilla
 EXPOSE 7101 7201
 # The health check uses /readyz, so `docker compose up --wait` returns once the nodes serve requests.
-HEALTHCHECK --interval=5s --timeout=5s --start-period=1m CMD ["flotilla", "ready", "--timeout", "4s"]
+HEALTHCHECK --interval=5s --timeout=5s --start-period=1m CMD ["flotilla", "ready", "--allow-restore", "--timeout", "4s"]
 # flotilla is PID 1 and receives signals: on SIGTERM it transfers leadership, finishes requests and exits.
 ENTRYPOINT ["flotilla"]
 CMD ["server"]

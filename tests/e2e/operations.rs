@@ -20,6 +20,7 @@ mod released;
 mod request_memory;
 mod restore;
 mod rolling;
+mod take_over;
 mod traces;
 mod undo;
 mod upgrade;

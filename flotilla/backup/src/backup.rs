@@ -284,5 +284,6 @@ async fn write_backup_contents(
     if let Some(timeline) = &timeline {
         check_not_rolled_back(&known, timeline.newest_first().map(|ranked| &ranked.backup))?;
     }
-    write_snapshot((copied, ChunkSource::Cluster(chunk_client)), known, draft, base, pace, &*context.observer).await
+    write_snapshot((copied, ChunkSource::Cluster(chunk_client)), known, draft, base, pace, &*context.observer)
+        .await
 }

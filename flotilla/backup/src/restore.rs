@@ -143,12 +143,12 @@ async fn apply(
         void_receipts(plan.context).await?;
     }
 
+    if options.is_whole() {
+        pauses.complete_abandoned(&intent.paused).await?;
+    }
     pauses.report_held().await?;
     spaces::set_access_modes(active, &intent.closed).await?;
-    let mut ending = intent.paused;
-    // A restore of everything also completes an earlier load that was abandoned.
-    ending.extend(options.is_whole().then(|| proto::CLIENTS_PAUSE.to_owned()));
-    pauses.resume(&ending).await?;
+    pauses.resume(&intent.paused).await?;
     let StoredBackup { folder, manifest, .. } = &plan.chain[0];
     Ok(RestoreReport { folder: folder.address.clone(), manifest: manifest.clone(), loaded, comparison })
 }

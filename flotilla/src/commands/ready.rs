@@ -5,7 +5,7 @@ use common::task::SpawnBoxed;
 use serde_json::json;
 use service_cli::arguments::parse_wait;
 use service_cli::output::OutputFormat;
-use service_cli::readyz::{http_client, probe};
+use service_cli::readyz::{http_client, http_client_for_restore, probe};
 use service_cli::terminal::print_text;
 use service_cli::{Failure, NodesFlag};
 use std::process::ExitCode;
@@ -32,6 +32,9 @@ pub(crate) struct ReadyArgs {
     /// How long to wait: 500ms, 2s (or 2), 10m
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_wait)]
     timeout: Duration,
+    /// Also count a node as ready while a restore keeps its cluster offline, as a check that restarts containers must
+    #[arg(long)]
+    allow_restore: bool,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     output: OutputFormat,
@@ -40,7 +43,7 @@ pub(crate) struct ReadyArgs {
 /// Runs the command.
 pub(crate) async fn run(args: ReadyArgs) -> Result<ExitCode, Failure> {
     let until = Instant::now() + args.timeout;
-    let http = http_client()?;
+    let http = if args.allow_restore { http_client_for_restore()? } else { http_client()? };
     let nodes = args.nodes.seed_addresses()?;
     let mut waiting = JoinSet::new();
     for node in &nodes {
@@ -117,6 +120,7 @@ mod tests {
     async fn a_node_that_starts_is_waited_for() {
         let node = node(vec![LEADERLESS, LEADERLESS, READY]).await;
         let args = ReadyArgs {
+            allow_restore: false,
             nodes: NodesFlag::from(node),
             timeout: Duration::from_secs(60),
             output: OutputFormat::Text,
@@ -129,6 +133,7 @@ mod tests {
     async fn every_node_counts() {
         let (well, ill) = (node(vec![READY]).await, node(vec![LEADERLESS]).await);
         let args = ReadyArgs {
+            allow_restore: false,
             nodes: NodesFlag::from(format!("{well},{ill}")),
             timeout: POLL_INTERVAL,
             output: OutputFormat::Text,

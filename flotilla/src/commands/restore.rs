@@ -110,7 +110,7 @@ pub(crate) struct RestoreArgs {
     /// Leave out the backup's buckets, files, topics, logs and metrics
     #[arg(long, conflicts_with_all = ["space", "tree", "bucket", "file", "topic"])]
     without_files: bool,
-    /// The file from `flotilla token recovery-key`, with which the backup's S3 keys and chosen passwords keep working
+    /// The file with the recovery key of the backup's cluster, with which the backup's S3 keys and chosen passwords keep working
     #[arg(long, value_name = "FILE")]
     recovery_key: Option<PathBuf>,
     /// Continue above this revision or fencing token too; needed only if an earlier restore ran with a clock ahead of this one

@@ -82,11 +82,11 @@ mod value_id;
 mod write;
 
 pub use author::{WriteAuthor, encode_authored};
-pub use chunk::mark_value_lost;
 pub use backup::{
     BackupRecord, KeyExpiry, ShardSummaryUpdate, backup_records, shard_revisions, shard_summary_updates,
 };
 pub use chunk::check_chunk_decodes as check_piece;
+pub use chunk::mark_value_lost;
 pub use contention::TransactionLockKey;
 pub use copy::CopyStep;
 pub use copy::EXPORT_BYTES_MAX;

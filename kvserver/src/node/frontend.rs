@@ -590,7 +590,7 @@ impl NodeApi for NodeService {
         let (name, version) = ("flotilla_build_info", env!("CARGO_PKG_VERSION"));
         into.family(name, MetricKind::Gauge, "1, with the release that runs.");
         into.sample(name, &[("version", version)], 1);
-        let is_ready = u64::from(self.readiness().is_ok());
+        let is_ready = u64::from(self.readiness().is_ok() && !self.is_offline());
         into.single("flotilla_ready", MetricKind::Gauge, "1 while /readyz answers 200.", is_ready);
         let help = "1 while the node reaches no group's leader and sends its clients away.";
         into.single("flotilla_cut_off", MetricKind::Gauge, help, u64::from(*self.is_cut_off.borrow()));

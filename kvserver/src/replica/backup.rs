@@ -95,7 +95,10 @@ impl Replica {
         match self.group.read_damaged_chunk(chunk).await {
             Ok((mut bytes, lost)) => {
                 for id in lost {
-                    mark_value_lost(&mut bytes, ValueId::decode(id).expect("this machine has named the value"));
+                    mark_value_lost(
+                        &mut bytes,
+                        ValueId::decode(id).expect("this machine has named the value"),
+                    );
                 }
                 ReplicaBackupReply::Piece { bytes, remaining: *remaining }
             }

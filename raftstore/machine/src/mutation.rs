@@ -62,6 +62,10 @@ pub enum Mutation {
     DiscardUnverified,
     /// An empty disk retires its predecessor although a group needs that for its quorum.
     RetireNeededDisk,
+    /// A cluster serves its clients while a restore loads it.
+    ServeWhileLoading,
+    /// A restore overwrites data without asking.
+    RestoreWithoutAsking,
 }
 
 impl Mutation {
@@ -88,13 +92,15 @@ impl Mutation {
     ];
 
     /// The others, which only the random operator catches.
-    const OF_PROCEDURES: [Self; 6] = [
+    const OF_PROCEDURES: [Self; 8] = [
         Self::FoundWithoutRequest,
         Self::IgnoreRollbacks,
         Self::ResumeDeletingRules,
         Self::KeepOffsetsBeyondEnd,
         Self::DiscardUnverified,
         Self::RetireNeededDisk,
+        Self::ServeWhileLoading,
+        Self::RestoreWithoutAsking,
     ];
 
     /// Its name on the simulator's command line.
@@ -124,6 +130,8 @@ impl Mutation {
             Self::KeepOffsetsBeyondEnd => "keep-offsets-beyond-end",
             Self::DiscardUnverified => "discard-unverified",
             Self::RetireNeededDisk => "retire-needed-disk",
+            Self::ServeWhileLoading => "serve-while-loading",
+            Self::RestoreWithoutAsking => "restore-without-asking",
         }
     }
 }

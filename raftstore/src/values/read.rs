@@ -145,7 +145,9 @@ pub(super) async fn read_records(records: &[FileRecord<'_>]) -> Vec<ReadResult> 
             job.into_iter().flatten().for_each(|(at, result)| results[at] = Some(result));
         }
     }
-    let lost = || Err(ValueReadError { why: "the thread that read it has failed".into(), loss: ValueLoss::Unproven });
+    let lost = || {
+        Err(ValueReadError { why: "the thread that read it has failed".into(), loss: ValueLoss::Unproven })
+    };
     results.into_iter().map(|result| result.unwrap_or_else(lost)).collect()
 }
 

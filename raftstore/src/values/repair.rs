@@ -5,6 +5,7 @@
 //! answer     the whole value; nothing if the member's copy is damaged too, or if it is empty and needs a snapshot
 //! ```
 
+use super::read::ValueLoss;
 use super::read::{PinnedValue, ValueReadError, read_pinned};
 use crate::codec::take_u64;
 use crate::consensus::state_machine::SharedStateMachine;
@@ -17,7 +18,6 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use openraft::async_runtime::WatchReceiver;
-use super::read::ValueLoss;
 use proto::{GroupId, NodeId};
 use raftstore_machine::{ColdValue, ValueCaching};
 use std::collections::BTreeSet;

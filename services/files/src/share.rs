@@ -26,7 +26,8 @@ pub(crate) const LINKS_URL: &str = "/v1/files/-/links";
 /// Seven days, as for a presigned S3 URL.
 const TTL_MS_MAX: u64 = 7 * 24 * 3_600_000;
 
-const NO_SIGNING_KEY: &str = "the cluster has no signing key for links yet; an admin creates it with `flotilla token recovery-key --to FILE`";
+const NO_SIGNING_KEY: &str = "the cluster has no signing key for links yet; an admin creates it with `flotilla token recovery-key --to FILE`, \
+                              where FILE is the cluster's recovery key if it has one";
 
 /// A file to share.
 #[derive(Serialize, Deserialize, JsonSchema)]

@@ -12,11 +12,14 @@ mod site;
 mod undo;
 mod workload;
 
-use crate::support::{ClusterExt, NodeExt, RunExt, until};
+use crate::operations::restore::waiting;
+use crate::support::{ClusterExt, NodeExt, RunExt, in_time, until};
 use client::{ShardId, ShardSet};
 use plan::{ClusterLayout, PART_SETS, Plan, Step};
 use site::{Site, list};
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Barrier;
 use tempfile::TempDir;
 use test_support::{rounds, seeds_from_env};
 use undo::{RestorePoint, UndoDrill};
@@ -40,6 +43,8 @@ async fn disasters_lose_only_what_is_named() {
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_safeguards_are_found() {
     find("ignore-rollbacks", |step| matches!(step, Step::RollBackMajority { .. })).await;
+    find("restore-without-asking", |step| matches!(step, Step::OmitOptions)).await;
+    find("serve-while-loading", |step| matches!(step, Step::LoseAllDisks(_))).await;
     for mutation in ["keep-offsets-beyond-end", "resume-deleting-rules"] {
         find(mutation, |step| matches!(step, Step::GiveUp { .. })).await;
     }
@@ -132,9 +137,7 @@ impl Operator {
                 };
                 self.workload.write_during(&address, restart).await;
             }
-            Step::RestoreOverData => {
-                self.site.run(&format!("restore {}", self.last_backup.path)).await.expect(1, &["holds keys"]);
-            }
+            Step::OmitOptions => Box::pin(self.omit_options()).await,
             Step::RecordPoint { is_scheduled } => Box::pin(self.record_point(is_scheduled)).await,
             Step::RestorePart { part, replaces } => {
                 Box::pin(self.undo(async |drill| drill.restore_part(part, replaces).await)).await;
@@ -183,6 +186,27 @@ impl Operator {
         self.workload.write_during(&site.address(), commands).await;
         self.last_backup =
             Backup { path, position, stale_shards: (0..site.topology.shards).map(ShardId).collect() };
+    }
+
+    /// Each command must refuse, or lose nothing: the ledger excuses none of them.
+    async fn omit_options(&mut self) {
+        let (folder, backup) = (self.new_path(), self.last_backup.path.clone());
+        // So that some keys of the backup have changed since.
+        self.write(REVIEW_ROUNDS).await;
+        let site = &self.site;
+        site.run(&format!("restore {backup}")).await.expect(1, &["holds keys"]);
+        site.run(&format!("restore {backup} --space default --into-existing")).await;
+        site.run(&format!("restore {backup} --space default --replace")).await.expect(2, &["--yes"]);
+        for topic in self.workload.lasting_topics() {
+            site.run(&format!("topic config {topic} retention.ms=1")).await.expect(2, &["--yes"]);
+            site.run(&format!("topic delete {topic}")).await.expect(2, &["--yes"]);
+        }
+
+        site.complete(&format!("backup schedule create {folder} --keep 30 --yes")).await;
+        site.complete("backup schedule set --at 04:00").await;
+        site.run("backup schedule set --keep 1").await.expect(2, &["--yes"]);
+        assert_eq!(site.run("backup schedule --output json").await.json()["schedule"]["keep"], 30);
+        site.complete("backup schedule delete").await;
     }
 
     async fn record_point(&mut self, is_scheduled: bool) {
@@ -260,14 +284,29 @@ impl Operator {
         self.workload.ledger.excuse(backup.position, |place| named.contains(topology.shard_of(place)));
     }
 
-    /// Founds a new cluster. Clients stay away until it is restored, as the manual asks.
+    /// Founds a new cluster. Clients come as soon as the restore has begun, and before it has written any key.
     async fn restore(&mut self, backup: &Backup, layout: ClusterLayout) {
         self.excuse(backup, &backup.stale_shards);
         self.site = Box::pin(Site::found(layout, self.site.mutation)).await;
-        let line = format!("restore {}", backup.path);
-        self.site.run_and_kill(&line, self.kill_after).await;
-        self.site.complete(&line).await;
+        let (line, barrier) = (format!("restore {}", backup.path), Arc::new(Barrier::new(2)));
+        let (site, kill_after) = (&self.site, self.kill_after);
+        let node = waiting(&site.address(), "POST /v1/revisions", &barrier).await;
+        let mut first = site.command(&line).env("FLOTILLA_NODES", node).kill_on_drop(true).spawn().expect("it starts");
+        in_time(barrier.wait()).await;
+        Box::pin(self.workload.write(&site.address(), 1)).await;
+        let commands = async {
+            if kill_after.is_some() {
+                first.kill().await.expect("a child can be killed");
+                site.run_and_kill(&line, kill_after).await;
+            } else {
+                barrier.wait().await;
+                first.wait().await.expect("it ends");
+            }
+            site.complete(&line).await;
+        };
+        self.workload.write_during(&site.address(), commands).await;
         self.workload.apply_retention(&self.site.api()).await;
+        self.site.complete("cluster take-over --yes").await;
         self.back_up(false).await;
     }
 

@@ -60,6 +60,19 @@ impl PauseClient {
         change_pauses(&self.admin, &[], &self.own_pauses(names)).await
     }
 
+    /// Ends the pauses of an abandoned restore, whose data is now complete. Its clients return, and its rules wait for an operator.
+    /// Those in `own` are left to [`resume`](Self::resume).
+    pub(crate) async fn complete_abandoned(&self, own: &BTreeSet<String>) -> Result<(), Error> {
+        let mut abandoned = fetch_pauses(&self.admin).await?.pauses;
+        abandoned.retain(|pause| pause.reason == self.reason && !own.contains(&pause.name));
+        if abandoned.is_empty() {
+            return Ok(());
+        }
+        let rules = abandoned.iter().filter(|pause| pause.name != proto::CLIENTS_PAUSE);
+        let held = Vec::from_iter(rules.map(|pause| AutomationPause::new(&pause.name, PauseReason::Review)));
+        change_pauses(&self.admin, &held, &abandoned).await
+    }
+
     /// Names what stays paused after the procedure.
     pub(crate) async fn report_held(&self) -> Result<(), Error> {
         let mut held = fetch_pauses(&self.admin).await?;

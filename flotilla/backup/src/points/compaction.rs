@@ -126,7 +126,8 @@ impl PointCompaction {
         };
         let Some(point) = next.checked_rem(older.len()).map(|index| older[index]) else { return Ok(()) };
         let name = point.name;
-        self.old_scrub = Some((name.key, self.passes + point.summary.stored_bytes / OLD_SCRUB_BYTES_PER_PASS));
+        self.old_scrub =
+            Some((name.key, self.passes + point.summary.stored_bytes / OLD_SCRUB_BYTES_PER_PASS));
         self.catalog.verify_generation(name, &*self.observer).await.map(drop)
     }
 

@@ -24,6 +24,7 @@ use crate::points::lookup::open_named_backup;
 use client::Client;
 use kvserver::service::AccessJson;
 use proto::{CLIENTS_PAUSE, FormatLevel};
+use raftstore::mutation::{Mutation, is_on};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// See the module.
@@ -173,7 +174,8 @@ impl<'a> PlannedRestore<'a> {
     pub(super) async fn confirm(&self) -> Result<(), Error> {
         // The trees of a resumed run may be its own, and the first run has asked about any others.
         let discards_history = self.revisions.discards_history && self.resumed.is_none();
-        if self.options.replaces || self.overwrites_items() || discards_history {
+        let overwrites = self.overwrites_items() && !is_on(Mutation::RestoreWithoutAsking);
+        if self.options.replaces || overwrites || discards_history {
             self.context.observer.confirm(Question::ReplaceData).await?;
         }
         // The first S3 key that the cluster issues shuts the backup's signing key out for good.
@@ -187,7 +189,9 @@ impl<'a> PlannedRestore<'a> {
     /// What later runs must know of this plan.
     pub(super) async fn to_intent(&self) -> Result<RestoreIntent, Error> {
         let mut paused = self.rules.names();
-        paused.extend(self.loads_whole_backup().then(|| CLIENTS_PAUSE.to_owned()));
+        if self.loads_whole_backup() && !is_on(Mutation::ServeWhileLoading) {
+            paused.insert(CLIENTS_PAUSE.to_owned());
+        }
         Ok(RestoreIntent {
             load: self.scope.clone(),
             paused,

@@ -2,8 +2,8 @@
 
 use super::checkpoint::read_checkpoint;
 use super::options::RestoreOptions;
-use super::rate_limits::connect_unlimited;
 use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT, fetch_cluster_id};
+use crate::cluster::connector::connect_unlimited;
 use crate::cluster::connector::{AdminCall, Context};
 use crate::datasets::cluster_view::peek_time;
 use crate::error::Error;

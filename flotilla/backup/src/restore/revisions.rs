@@ -19,8 +19,8 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use trees::floor::{scale_shard_floor, takes_scaled_floor};
 
-/// The highest revision that a restore can be asked to continue above.
-pub const REVISIONS_ABOVE_MAX: u64 = 6 << 50;
+/// The highest revision that a restore can be asked to continue above. Versions reach twice that, and must stay below 2^53.
+pub const REVISIONS_ABOVE_MAX: u64 = 3 << 50;
 
 /// Which revisions one restore raises.
 pub(super) struct RevisionPlan {

@@ -41,7 +41,9 @@ fn describe_gaps(manifest: &BackupManifest) -> Option<String> {
     let mut gaps = Vec::from_iter(manifest.describe_missing_keys());
     gaps.extend(manifest.damage.iter().map(ToString::to_string));
     if manifest.damage.is_some() || manifest.lost_values.is_some() {
-        gaps.push("everything else restores; `flotilla damage list` shows what the cluster has lost".to_owned());
+        gaps.push(
+            "everything else restores; `flotilla damage list` shows what the cluster has lost".to_owned(),
+        );
     }
     gaps.extend(manifest.lacks_signing_key().then(|| NO_SIGNING_KEY.to_owned()));
     (!gaps.is_empty()).then(|| gaps.join("\n"))

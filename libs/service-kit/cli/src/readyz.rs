@@ -36,7 +36,16 @@ pub async fn first_unready_reason(
 
 /// An HTTP client for [`probe`].
 pub fn http_client() -> Result<reqwest::Client, Failure> {
-    let built = credentials::process_credentials().http().timeout(PROBE_TIMEOUT).build();
+    build_client(&credentials::process_credentials())
+}
+
+/// The same, for which a node is ready also while a restore keeps its cluster offline.
+pub fn http_client_for_restore() -> Result<reqwest::Client, Failure> {
+    build_client(&credentials::process_credentials().mark_as_restore())
+}
+
+fn build_client(credentials: &client::Credentials) -> Result<reqwest::Client, Failure> {
+    let built = credentials.http().timeout(PROBE_TIMEOUT).build();
     built.map_err(|error| Failure::Failed(format!("cannot make HTTP requests: {error}")))
 }
 

@@ -61,8 +61,8 @@ pub enum Step {
         group: usize,
     },
     KillNode(usize),
-    /// A mistake: the last backup is restored into the cluster that is in use.
-    RestoreOverData,
+    /// Commands that could discard data are run without a terminal, and without the options that would consent to that.
+    OmitOptions,
     /// The next three steps each damage the shop, and go back to this point.
     RecordPoint {
         is_scheduled: bool,
@@ -145,7 +145,7 @@ fn routine_step(dice: &mut Dice, layout: ClusterLayout) -> Step {
             group: dice.within(0..layout.groups) as usize,
         },
         6 => Step::KillNode(dice.within(0..layout.nodes) as usize),
-        _ => Step::RestoreOverData,
+        _ => Step::OmitOptions,
     }
 }
 

@@ -106,11 +106,16 @@ impl Site {
         .await;
     }
 
-    pub async fn run(&self, line: &str) -> Run {
+    pub fn command(&self, line: &str) -> tokio::process::Command {
         println!("    flotilla {line}");
         let mut command = flotilla();
         command.args(line.split_whitespace()).env("FLOTILLA_NODES", self.cluster.seeds().join(","));
-        let run = output(command.envs(self.mutation.map(|name| ("TEST_MUTATION", name)))).await;
+        command.envs(self.mutation.map(|name| ("TEST_MUTATION", name)));
+        command
+    }
+
+    pub async fn run(&self, line: &str) -> Run {
+        let run = output(&mut self.command(line)).await;
         if !run.status.success() {
             println!("      {}: {}", run.status, run.stderr.lines().next_back().unwrap_or_default());
         }

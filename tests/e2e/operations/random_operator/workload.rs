@@ -73,6 +73,11 @@ impl Workload {
         Self { ledger: Ledger::default(), topics }
     }
 
+    /// The names of the topics that keep their records.
+    pub fn lasting_topics(&self) -> impl Iterator<Item = &str> {
+        self.topics.iter().filter(|topic| topic.keeps_records).map(|topic| topic.name.as_str())
+    }
+
     /// A short retention is a loss that the operator asks for.
     pub async fn set_retention(&mut self, api: &Api, keeps_records: [bool; TOPICS]) {
         for (topic, keeps_records) in self.topics.iter_mut().zip(keeps_records) {

@@ -120,7 +120,7 @@ async fn empty_spaces_of_services_are_not_listed() {
     assert!(listed.contains("unused") && !listed.contains("chat"), "{listed}");
 }
 
-/// Others create persistent topics during the restore of a key. If that fails, it says how restore points continue.
+/// Others create persistent topics during the restore of a key. If that fails, it says how to go on.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unfinished_part_does_not_stop_publishers() {
     let (cluster, _ports) = start_with_service(one_node(), "pubsub").await;
@@ -133,10 +133,7 @@ async fn an_unfinished_part_does_not_stop_publishers() {
         run_all(&cluster, "pubsub create bills; pub bills first; space delete flotilla-restore --yes").await;
         barrier.wait().await;
     });
-    failed.expect(
-        1,
-        &["no restore point or backup is taken", "space delete flotilla-restore", "resume backup-pruning"],
-    );
+    failed.expect(1, &["no backup is taken", "space delete flotilla-restore", "resume backup-pruning"]);
     cli.expect(0, &format!("restore-point record {} --count 1", cluster.path("points"))).await;
 }
 

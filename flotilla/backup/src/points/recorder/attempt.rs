@@ -108,7 +108,8 @@ impl<'a> PointRecorder<'a> {
             ));
         }
         self.client = Some(source.client.clone());
-        let chunks = Arc::new(ChunkClient::new(&source.client, self.context).await?.skipping_unavailable(true));
+        let chunks =
+            Arc::new(ChunkClient::new(&source.client, self.context).await?.skipping_unavailable(true));
         let (without_files, observer) = (self.options.without_files, self.context.observer.clone());
         let work = Box::pin(self.copy_and_write(&source, &chunks, &inherited, began_at));
         match without_files {

@@ -51,6 +51,13 @@ impl Connector for SingleNodeConnector {
     ) -> LocalBoxFuture<'a, Result<AdminReply, Error>> {
         Box::pin(async move {
             assert_eq!(call.method, reqwest::Method::GET);
+            // This node has no pauses. A recorder heeds this one only while a restore is unfinished.
+            if call.path == service_host::AutomationPauseList::PATH {
+                let pause = serde_json::json!({"name": proto::CLIENTS_PAUSE, "reason": "restore"});
+                return Ok(AdminReply::Success(
+                    serde_json::json!({"is_supported": true, "pauses": [pause]}).to_string(),
+                ));
+            }
             let body = self.connect(TEST_TIMEOUT).await?.get_from_any_node(&call.path).await?;
             Ok(AdminReply::Success(String::from_utf8_lossy(&body).into_owned()))
         })
@@ -134,7 +141,7 @@ async fn the_folder_remembers_its_rule() {
     }
 }
 
-/// A restore ends a new run, and only interrupts an older one, whose next point has the writes of that time.
+/// The load of a whole cluster ends a new run, and only interrupts an older one, whose next point has the writes of that time.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_point_is_taken_during_a_restore() {
     let folder = tempfile::tempdir().unwrap();

@@ -1,8 +1,8 @@
 //! The search is held against another judge that knows none of its shortcuts: it tries every order, and every
 //! choice of the operations of unknown outcome, with a register of its own.
 
-use checker::{Answer, Call, End, Entry, Event, History, Limits, Operation, Verdict, check};
 use checker::register::State;
+use checker::{Answer, Call, End, Entry, Event, History, Limits, Operation, Verdict, check};
 use test_support::Dice;
 
 /// Whether some order of the calls is right: the slow judge.

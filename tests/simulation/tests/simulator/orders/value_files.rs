@@ -295,7 +295,11 @@ async fn damaged_values_are_fetched_from_other_replicas() {
 }
 
 /// Copies the first group at `node` as a backup does. Returns the keys whose values are sent as lost, or the refusal.
-async fn copy_for_backup(store: &TieredCluster, node: u64, copy: ShardCopyId) -> Result<Vec<Vec<u8>>, String> {
+async fn copy_for_backup(
+    store: &TieredCluster,
+    node: u64,
+    copy: ShardCopyId,
+) -> Result<Vec<Vec<u8>>, String> {
     let send = |ask| send_backup_request(&store.cluster, node, (node, 1), ask);
     assert!(matches!(send(BackupOperation::Begin(copy)).await, ReplicaBackupReply::Begun { .. }));
     let mut lost = Vec::new();
