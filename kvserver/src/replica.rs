@@ -29,8 +29,8 @@ use kvserver_http::stages::{self, RequestStage};
 use kvserver_machine::{KvMachine, PendingColdReads, StoreUsage, TransactionLockKey, encode_authored};
 use operations::{Command, DecodedWrite, Item, KeyLifetime, Operation, OperationResult, Write, WriteAction};
 use proto::{
-    Code, Consistency, Epoch, Error, LeaseCommand, ShardId, ShardSet, ShardState, SpaceId, TransactionId,
-    TransactionStep,
+    Code, Consistency, Epoch, Error, GroupKnownSpaces, LeaseCommand, ShardId, ShardSet, ShardState, SpaceId,
+    TransactionId, TransactionStep,
 };
 use raftstore::mutation::{Mutation, is_on};
 use raftstore::{DiskWritePermit, Group, Machine, ProposalStageDurations, RaftRole, ReadError};
@@ -106,15 +106,19 @@ impl Replica {
         *reported
     }
 
-    /// Bootstraps the group's initial shards. The leader proposes the idempotent command as often as necessary. Returns when
+    /// Bootstraps the group's initial shards. The leader proposes the idempotent commands as often as necessary. Returns when
     /// this replica knows the shards or stops.
-    pub(crate) async fn bootstrap_shards(&self) {
-        let command = Command::Own { shards: self.initial_shards.clone(), epoch: INITIAL_EPOCH };
-        let command = Bytes::from(proto::encode(&command));
+    ///
+    /// The `spaces` come first, so that no shard takes a write before it knows where versions may not repeat.
+    pub(crate) async fn bootstrap_shards(&self, spaces: GroupKnownSpaces) {
+        let own = Command::Own { shards: self.initial_shards.clone(), epoch: INITIAL_EPOCH };
+        let spaces = (!spaces.of_users.is_empty()).then_some(Command::Spaces(spaces));
+        let commands =
+            Vec::from_iter(spaces.iter().chain([&own]).map(|command| Bytes::from(proto::encode(command))));
         while !self.is_bootstrapped() && self.group.status().role != RaftRole::Stopped {
             // Before recovery, this replica may just not know that they were bootstrapped long ago.
             if self.group.has_recovered() {
-                match self.group.propose(command.clone()).await {
+                match self.group.propose_in_term(self.group.status().term, commands.clone()).await {
                     Ok(_) => continue,
                     Err(error) => {
                         tracing::trace!(group = %self.group.id(), %error, "shards are not born from here");

@@ -27,6 +27,8 @@ impl FoundingRequest {
     /// The request for a server with these `args` that answers at `address`; `None` if it joins a cluster or founds one by itself.
     pub(crate) fn for_server(address: &str, args: &[String]) -> Option<Self> {
         let files = args.windows(2).filter(|pair| pair[0] == "--config");
+        // A pipe is for the node to read.
+        let files = files.filter(|pair| std::path::Path::new(&pair[1]).is_file());
         let files = String::from_iter(files.filter_map(|pair| std::fs::read_to_string(&pair[1]).ok()));
         // Flags win over files, and the last flag wins.
         let setting = |path: &str, name_in_file: &str| {

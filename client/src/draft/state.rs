@@ -105,15 +105,8 @@ impl DraftPrecondition {
     /// Fails if the key, as it was `found`, violates this condition.
     pub(super) fn check_against_value(&self, found: Option<&Value>) -> Result<(), Error> {
         let current = found.map_or(Version(0), |found| found.version);
-        let holds = match self.to_key_condition().1 {
-            WritePrecondition::Any => true,
-            WritePrecondition::Absent => found.is_none(),
-            WritePrecondition::Present => found.is_some(),
-            WritePrecondition::Version(version) => version == current,
-            WritePrecondition::Exactly { version, revision } => {
-                (version, revision) == (current, found.map(|found| found.revision).unwrap_or_default())
-            }
-        };
+        let modified = found.map(|found| found.revision).unwrap_or_default();
+        let holds = self.to_key_condition().1.holds_for(current, modified);
         match self {
             _ if holds => Ok(()),
             Self::Key(..) => Err(Error::VersionMismatch { current }),

@@ -17,6 +17,9 @@ use service_host::{AutomationPauseList, PauseReason, RESTORE_SPACE};
 use std::collections::{BTreeMap, BTreeSet};
 use tokens::{TOKENS, activate_tokens, replace_retired_tokens};
 
+/// How often a take-over asks, while further rules keep coming.
+const QUESTIONS_MAX: usize = 3;
+
 /// A cluster's automations.
 pub struct AutomationReport {
     /// All that this build knows, or that the cluster has paused.
@@ -45,6 +48,32 @@ pub async fn take_over_cluster(
     options: AdminOptions,
     is_dry_run: bool,
 ) -> Result<TakeOverReport, Error> {
+    let (mut list, mut report) = read_waiting_rules(context, &options).await?;
+    if list.pauses.is_empty() || is_dry_run {
+        return Ok(report);
+    }
+    // A question may be open for long, and another restore may bring further rules meanwhile. So may clients, without end.
+    for _ in 0..QUESTIONS_MAX {
+        context.observer.confirm(Question::TakeOver { listing: &report.describe() }).await?;
+        let shown = report;
+        (list, report) = read_waiting_rules(context, &options).await?;
+        let is_shown = |(name, rules): (&String, &BTreeSet<String>)| {
+            shown.rules.get(name).is_some_and(|it| rules.is_subset(it))
+        };
+        if report.rules.iter().all(is_shown) {
+            break;
+        }
+    }
+    end_pauses(context, options, list, &Vec::from_iter(report.rules.keys().cloned())).await?;
+    Ok(report)
+}
+
+/// # Errors
+/// Also while a restore or a give-up is unfinished.
+async fn read_waiting_rules(
+    context: &Context,
+    options: &AdminOptions,
+) -> Result<(AutomationPauseList, TakeOverReport), Error> {
     let list = pauses::fetch_pauses(&AdminClient::with_options(context, options.clone())).await?;
     if let Some(pause) = list.pauses.iter().find(|pause| pause.reason != PauseReason::Review) {
         return Err(Error::Failed(format!(
@@ -54,13 +83,7 @@ pub async fn take_over_cluster(
     }
     let names = Vec::from_iter(list.pauses.iter().map(|pause| pause.name.clone()));
     let client = connect_unlimited(context, options.timeout).await?;
-    let report = TakeOverReport { rules: RestoredRules::read_waiting(&client, &names).await? };
-    if names.is_empty() || is_dry_run {
-        return Ok(report);
-    }
-    context.observer.confirm(Question::TakeOver { listing: &report.describe() }).await?;
-    end_pauses(context, options, list, &names).await?;
-    Ok(report)
+    Ok((list, TakeOverReport { rules: RestoredRules::read_waiting(&client, &names).await? }))
 }
 
 impl TakeOverReport {

@@ -82,6 +82,9 @@ impl Restore {
             plan.confirm().await?;
             let (active, stored) = Box::pin(begin(&mut plan)).await?;
             self.active = Some(active.clone());
+            if !plan.loads_whole_backup() {
+                retry_while_full(options.timeout, || active.run.mark_as_partial()).await?;
+            }
             let occupied = Box::pin(admit_load(&plan, &active, &stored.intent)).await?;
             if let Some(place) = occupied {
                 spaces::remove_restore_space(&active).await?;
@@ -121,9 +124,6 @@ async fn apply(
     let StoredRestore { mut progress, intent, .. } = stored;
     let pauses = PauseClient::connect(&active.fenced, PauseReason::Restore, false).await?;
     pauses.pause(&intent.paused, &plan.held_automations(&intent.paused)).await?;
-    if !plan.loads_whole_backup() {
-        retry_while_full(options.timeout, || active.run.mark_as_partial()).await?;
-    }
     plan.revisions.raise(&plan.chain[0], plan.context, &active.client).await?;
     let may_undo_writes = plan.may_undo_writes();
     if may_undo_writes {

@@ -225,11 +225,8 @@ async fn select_displaced<'a>(
         left -= u32::from(may_go && is_alike && !is_order_unknown && verifier.is_intact(backup).await);
         staying.push(backup.clone());
     }
-    let criteria: [fn(&BackupManifest) -> bool; 3] = [
-        BackupManifest::has_whole_files,
-        |it| it.missing_trees.is_empty() && !it.is_partial(),
-        BackupManifest::is_complete,
-    ];
+    let criteria: [fn(&BackupManifest) -> bool; 2] =
+        [BackupManifest::has_whole_files, |it| it.describe_missing_keys().is_none()];
     for is_whole in criteria.into_iter().filter(|is_whole| !is_whole(&made.manifest)) {
         for RankedBackup { backup, .. } in timeline.newest_first() {
             if is_whole(&backup.manifest) && verifier.is_intact(backup).await {

@@ -99,3 +99,6 @@ impl SessionLimits {
         answers_max: ANSWERS_MAX,
     };
 }
+
+/// The lowest floor. No shard counts this far by itself, so a revision above it shows that the shard was raised.
+pub const REVISION_FLOOR_MIN: u64 = 1 << 46;

@@ -7,12 +7,8 @@
 //!
 //! The services' spaces always count from 1: services show such versions, and their own conditions name revisions where keys return.
 
-use super::copy::CopyTracker;
-use super::records::USER_DELETION;
-use super::revision_floor::REVISION_FLOOR_MIN;
-use super::shard::Shard;
-use super::system_writes::set_system_record;
-use proto::{GroupKnownSpaces, Revision, ShardId, SpaceId, Version};
+use super::bounds::REVISION_FLOOR_MIN;
+use proto::{GroupKnownSpaces, Revision, SpaceId, Version};
 use std::collections::BTreeSet;
 
 /// What that takes of a group's list of spaces.
@@ -28,24 +24,20 @@ impl UserSpaces {
         let first_dropped = (1..=known.last.0).map(SpaceId).find(|space| !known.live.contains(space));
         Self { ids: known.of_users.clone(), first_dropped }
     }
-}
 
-/// The version of a key that is created in `space` at `revision`.
-pub(super) fn first_version(shard: &Shard, space: SpaceId, revision: Revision) -> Version {
-    let Some(users) = shard.user_spaces.as_ref().filter(|users| users.ids.contains(&space)) else {
-        return Version(1);
-    };
-    let may_have_predecessor = revision.0 >= REVISION_FLOOR_MIN
-        || users.first_dropped.is_some_and(|dropped| dropped < space)
-        || shard.derived.has_user_deletion;
-    if may_have_predecessor { Version::above_predecessors(revision) } else { Version(1) }
-}
+    pub(super) fn contains(&self, space: SpaceId) -> bool {
+        self.ids.contains(&space)
+    }
 
-/// Must follow each deletion of a key in `space`.
-pub(super) fn note_deletion(id: ShardId, shard: &mut Shard, space: SpaceId, copies: &mut CopyTracker) {
-    if !shard.derived.has_user_deletion
-        && shard.user_spaces.as_ref().is_some_and(|it| it.ids.contains(&space))
-    {
-        set_system_record(id, shard, &[USER_DELETION], Some(&[]), copies);
+    /// The version of a key that is created in `space` at `revision`, in a shard where users have deleted a key or not.
+    pub(super) fn first_version(&self, space: SpaceId, revision: Revision, has_deletion: bool) -> Version {
+        let may_have_predecessor = has_deletion
+            || revision.0 >= REVISION_FLOOR_MIN
+            || self.first_dropped.is_some_and(|dropped| dropped < space);
+        if may_have_predecessor && self.contains(space) {
+            Version::above_predecessors(revision)
+        } else {
+            Version(1)
+        }
     }
 }

@@ -2,10 +2,11 @@
 
 use super::audit;
 use super::copy::{CopyPositionInShard, CopyTracker};
-use super::first_version::note_deletion;
 use super::key_expiry::clear_key_expiry;
 use super::outcome::WriteOutcome;
+use super::records::USER_DELETION;
 use super::shard::Shard;
+use super::system_writes::set_system_record;
 use operations::KeyWrite;
 use proto::{ShardId, SpaceId, WritePrecondition};
 use std::borrow::Cow;
@@ -35,8 +36,11 @@ pub(super) fn write_key(
         copies.record_change(id, &CopyPositionInShard::Key(space, Cow::Borrowed(key)), existed, exists);
         copies.record_change(id, &CopyPositionInShard::Tail, true, true);
         audit::update_audit_record(id, shard, (space, key), outcome, copies);
-        if !exists {
-            note_deletion(id, shard, space, copies);
+        if !exists
+            && !shard.derived.has_user_deletion
+            && shard.user_spaces.as_ref().is_some_and(|it| it.contains(space))
+        {
+            set_system_record(id, shard, &[USER_DELETION], Some(&[]), copies);
         }
         if shard.derived.has_expiring_keys() && !keeps_expiry {
             clear_key_expiry(id, shard, (space, key), copies);

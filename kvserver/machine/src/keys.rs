@@ -80,7 +80,7 @@ impl SpaceShardKeyMap {
         match self.index.locate(key) {
             Ok(at) => {
                 let found = self.index.at(at);
-                if !meets_condition(expect, found.entry.version, found.entry.modified) {
+                if !expect.holds_for(found.entry.version, found.entry.modified) {
                     return Err(found.entry.version);
                 }
                 found.mark_used();
@@ -93,7 +93,7 @@ impl SpaceShardKeyMap {
                     entry.version
                 }))
             }
-            Err(_) if !meets_condition(expect, Version(0), Revision(0)) => Err(Version(0)),
+            Err(_) if !expect.holds_for(Version(0), Revision(0)) => Err(Version(0)),
             Err(at) => {
                 let mut value = StoredValue::default();
                 change(&mut value);
@@ -115,7 +115,7 @@ impl SpaceShardKeyMap {
         let at = self.index.locate(key).ok();
         let counters = at.map(|at| self.index.at(at).entry).map(|entry| (entry.version, entry.modified));
         let (current, modified) = counters.unwrap_or((Version(0), Revision(0)));
-        if !meets_condition(expect, current, modified) {
+        if !expect.holds_for(current, modified) {
             return Err(DeleteFailure::Mismatch(current));
         }
         at.map(|at| drop(self.remove(at))).ok_or(DeleteFailure::Absent)
@@ -211,20 +211,5 @@ impl SpaceShardKeyMap {
         self.values -= entry.value.usage();
         self.pinned_bytes -= entry.value.pinned_bytes();
         entry
-    }
-}
-
-/// Whether a key with version `current` (0: absent), last changed at revision `modified`, meets the condition.
-pub fn meets_condition(expect: WritePrecondition, current: Version, modified: Revision) -> bool {
-    match expect {
-        WritePrecondition::Any => true,
-        WritePrecondition::Absent => current == Version(0),
-        WritePrecondition::Present => current > Version(0),
-        WritePrecondition::Version(version) => current == version,
-        // Version 1 stands for a key's first write, so that a fencing token alone can name the key of a lock's holder.
-        WritePrecondition::Exactly { version, revision } => {
-            modified == revision
-                && (current == version || (version == Version(1) && current.is_first(modified)))
-        }
     }
 }

@@ -92,7 +92,6 @@ pub use copy::CopyStep;
 pub use copy::EXPORT_BYTES_MAX;
 pub use deferred_free::DeferredFreeQueue;
 pub use events::{KeyEventKind, RetainedKeyEvent, ShardKeyEvent};
-pub use keys::meets_condition;
 pub use leases::{attached_keys_prefix, parse_attached_key};
 pub use offline::{TransactionPhase, TransactionTrace};
 pub use ranges::{GuardTarget, KeyRange};

@@ -287,6 +287,7 @@ fn is_valid_record(key: &[u8], record: &[u8]) -> bool {
         },
         DECIDED => rest.len() == 16 && proto::decode::<TransactionDecisionRecord>(record).is_ok(),
         COUNTER | ALL_TREES_FLOOR => rest.is_empty() && record.len() == 8,
+        USER_DELETION => rest.is_empty() && record.is_empty(),
         ALIVE => rest.len() == 8 && proto::decode::<LeaseTimer>(record).is_ok(),
         ENDED => rest.len() == 8 && record.len() == 8,
         ATTACHED_SHARD => rest.len() == 12 && record.is_empty(),

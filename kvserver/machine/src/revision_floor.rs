@@ -7,6 +7,7 @@
 //! The command is a transaction that has a [`floor_advance`](crate::sequence_advance::floor_advance), so it is routed and
 //! retried like any write. Only clusters at [`proto::FormatLevel::REVISION_FLOOR`] log one.
 
+pub use super::bounds::REVISION_FLOOR_MIN;
 use super::chunk::{self, MachineStateRecord};
 use super::copy::{CopyPositionInShard, CopyTracker};
 use super::records::{COUNTER, TREE_STATE, parse_be_u64, parse_space_key};
@@ -16,9 +17,6 @@ use raftstore_machine::LoadError;
 use trees::TreeState;
 use trees::floor::{FLOOR_DIVISOR, SHORT_REVISION_LIMIT, scale_shard_floor, takes_scaled_floor};
 use trees::layout::TreeRoot;
-
-/// The lowest floor. No shard counts this far by itself, so a revision above it shows that the shard was raised.
-pub const REVISION_FLOOR_MIN: u64 = 1 << 46;
 
 /// The highest floor; it leaves 2^50 revisions below 2^53.
 pub const REVISION_FLOOR_MAX: u64 = 7 << 50;

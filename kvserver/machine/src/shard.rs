@@ -7,10 +7,10 @@ use super::allocation::{block_bytes, btree_bytes};
 use super::author::WriteAuthor;
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::events::{KeyEventKind, RecentEventBuffer};
-use super::first_version::{UserSpaces, first_version};
+use super::first_version::UserSpaces;
 use super::idle_sessions::{IdleSessions, OldestActivity};
 use super::index::IndexEntry;
-use super::keys::{DeleteFailure, SpaceShardKeyMap, meets_condition};
+use super::keys::{DeleteFailure, SpaceShardKeyMap};
 use super::outcome::WriteOutcome;
 use super::record_index::SystemRecordIndex;
 use super::session::ClientSession;
@@ -284,7 +284,7 @@ impl Shard {
     ) -> WriteOutcome {
         let present = self.find(space, key).map(|found| found.entry);
         let (current, modified) = present.map_or((Version(0), Revision(0)), |it| (it.version, it.modified));
-        if !meets_condition(expect, current, modified) {
+        if !expect.holds_for(current, modified) {
             return WriteOutcome::VersionMismatch { current };
         }
         match counter_after(present, amount) {
@@ -311,7 +311,11 @@ impl Shard {
             return WriteOutcome::ValueTooLarge { length: length as u64 };
         }
         let revision = Revision(self.events.shard_revision().0 + 1);
-        let first = first_version(self, space, revision);
+        let has_deletion = self.derived.has_user_deletion;
+        let first = self
+            .user_spaces
+            .as_ref()
+            .map_or(Version(1), |users| users.first_version(space, revision, has_deletion));
         match self.change_key(space, key, |keys| keys.update_value_if(key, expect, revision, first, change)) {
             Ok(version) => {
                 self.events.push_event(KeyEventKind::Written, space, key);

@@ -11,7 +11,6 @@ use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::copy::CopyTracker;
 use super::key_expiry::{clear_key_expiry, key_expiry, set_key_expiry};
 use super::key_write::execute_key_write;
-use super::keys::meets_condition;
 use super::leases;
 use super::outcome::WriteOutcome;
 use super::ranges::GuardTarget;
@@ -399,7 +398,7 @@ fn check_transaction_part(
                 let entry = shard.keys_in_space(guard.space).and_then(|keys| keys.get(guard.key));
                 let (current, modified) =
                     entry.map_or((Version(0), Revision(0)), |entry| (entry.version, entry.modified));
-                if !meets_condition(guard.expect, current, modified) {
+                if !guard.expect.holds_for(current, modified) {
                     return Some(WriteOutcome::VersionMismatch { current });
                 }
             }

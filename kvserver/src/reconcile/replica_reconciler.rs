@@ -160,7 +160,11 @@ impl ReplicaReconciler {
                 continue;
             }
             match self.open_replica(map, view).await {
-                Ok(replica) => drop(births.spawn_boxed(async move { replica.bootstrap_shards().await })),
+                Ok(replica) => {
+                    let spaces =
+                        self.controller.spaces().borrow().known_at(*self.controller.level().borrow());
+                    births.spawn_boxed(async move { replica.bootstrap_shards(spaces).await });
+                }
                 Err(fatal) => {
                     tracing::warn!(group = %view.group, %fatal, "replica could not be opened");
                     done = false;

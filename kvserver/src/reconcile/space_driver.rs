@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 /// How often the groups are checked without a change of the list: this node may have become a leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The same while a group lacks the users' spaces, so that a new one has them before its first deletion.
+/// The same while a group lacks the users' spaces, for which a move into it waits.
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The delay between two steps that free dropped keys; each takes every replica a fraction of a millisecond.

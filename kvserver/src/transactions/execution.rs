@@ -8,7 +8,6 @@ use super::{InternalShardClient, would_delay_batch};
 use crate::service::{Answer, BatchWithDeadline, KeyReadResult, Operation, Reply, Transaction};
 use common::btree::CollectBTree;
 use futures_util::future::join_all;
-use kvserver_machine::meets_condition;
 use operations::StepReceipt;
 use proto::{Code, Error, RequestStamp, Revision, ShardId, SpaceId, TransactionId, WritePrecondition};
 use std::collections::{BTreeMap, BTreeSet};
@@ -175,5 +174,5 @@ pub(super) fn unchanged_precondition(found: Option<&KeyReadResult>) -> WritePrec
 /// Whether a key as read meets a condition.
 pub(super) fn meets_precondition(found: Option<&KeyReadResult>, expect: WritePrecondition) -> bool {
     let (version, revision) = found.map_or_else(Default::default, |found| (found.version, found.revision));
-    meets_condition(expect, version, revision)
+    expect.holds_for(version, revision)
 }

@@ -126,6 +126,7 @@ async fn a_restore_brings_the_longer_retention() {
     // A cluster that has only settings counts as empty, and keeps them.
     whole.flotilla(0, &["setting", "set", "services.metrics.raw_days", "99"]).await;
     whole.flotilla(0, &["restore", &backup]).await;
+    whole.flotilla(0, "cluster take-over --yes").await;
     assert_eq!(value_of(&whole.nodes()[0], "services.metrics.raw_days").await, 99);
     partial.flotilla(0, &["restore", &backup, "--space", "flotilla-telemetry"]).await;
     // Only a new cluster takes over a shorter value.

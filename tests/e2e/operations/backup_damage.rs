@@ -136,7 +136,11 @@ async fn a_restore_adopts_no_released_blob() {
 
     target.kill_all().await;
     target.node(1).set("chunks.bytes_max=0");
-    target.start_all().await;
+    target.node(1).start();
+    // An operator has let clients in early.
+    target.flotilla(0, "ready --allow-restore --timeout 1m").await;
+    let pause = serde_json::json!({"name": "clients", "reason": "restore"});
+    target.api(1).call("POST /v1/services/pauses", serde_json::json!({"remove": [pause]})).await;
     put_file(&target.api(1), "deleted", b"new").await;
     target.flotilla(0, &["file", "versioning", "photos", "enabled"]).await;
     target.flotilla(0, &["file", "delete", "photos/deleted"]).await;

@@ -149,6 +149,7 @@ async fn a_year_in_a_backup_ages_nothing() {
 
     let into_new = async {
         new.cluster.flotilla(0, &["restore", &backup]).await;
+        new.cluster.flotilla(0, "cluster take-over --yes").await;
         let time_ms = new.json("/v1/services/time").await["latest_ms"].as_i64().expect("a time");
         assert!((time_ms - backed_up_ms).abs() < DAY_MS, "{time_ms} does not continue {backed_up_ms}");
         new.assert_restored(&upload).await;
@@ -158,6 +159,7 @@ async fn a_year_in_a_backup_ages_nothing() {
         // This starts its own clock.
         existing.now_ms().await;
         existing.cluster.flotilla(0, &["restore", &backup, "--into-existing"]).await;
+        existing.cluster.flotilla(0, "cluster take-over --yes").await;
         existing.cluster.kill_all().await;
         existing.cluster.start_all().await;
         let is_expired =

@@ -60,7 +60,9 @@ async fn directories_of_every_release_are_recovered_unchanged() {
     for archive in ["v1/nodes.tar.gz", "v2/pubsub.tar.gz", "v3/nodes.tar.gz"] {
         let cluster = unpack(archive);
         let before = change_times(&cluster.directory().join("n1"));
-        let report = report(&cluster, 0, "recover n1 n2 --to backup").await;
+        // Only the last has a signing key.
+        let key = if archive.starts_with("v3") { " --recovery-key key" } else { "" };
+        let report = report(&cluster, 0, &format!("recover n1 n2 --to backup{key}")).await;
         assert!(
             states(&report["report"]).iter().all(|state| *state == "complete")
                 && report["keys"].as_u64() > Some(0),

@@ -19,9 +19,9 @@ use plan::{ClusterLayout, PART_SETS, Plan, Step};
 use site::{Site, list};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Barrier;
 use tempfile::TempDir;
 use test_support::{rounds, seeds_from_env};
+use tokio::sync::Barrier;
 use undo::{RestorePoint, UndoDrill};
 use workload::Workload;
 
@@ -291,7 +291,7 @@ impl Operator {
         let (line, barrier) = (format!("restore {}", backup.path), Arc::new(Barrier::new(2)));
         let (site, kill_after) = (&self.site, self.kill_after);
         let node = waiting(&site.address(), "POST /v1/revisions", &barrier).await;
-        let mut first = site.command(&line).env("FLOTILLA_NODES", node).kill_on_drop(true).spawn().expect("it starts");
+        let mut first = site.command(&line).env("FLOTILLA_NODES", node).spawn().expect("it starts");
         in_time(barrier.wait()).await;
         Box::pin(self.workload.write(&site.address(), 1)).await;
         let commands = async {

@@ -58,8 +58,9 @@ async fn s3_keys_are_restored_with_the_recovery_key() {
     let flags = format!("--zookeeper-login-from {login} --zookeeper-subject CN=shop");
     said(&as_old, 0, &format!("token create shop --role write {flags}")).await;
     let as_nightly = old.cli_as(&as_old.text("token create nightly --role backup").await);
-    let warning = said(&as_nightly, 0, &format!("backup {plain}")).await;
-    assert!(warning.contains("token recovery-key") && warning.contains("ZooKeeper"), "{warning}");
+    let warning = said(&as_nightly, 3, &format!("backup {plain}")).await;
+    assert!(warning.contains("token recovery-key") && warning.contains("chosen passwords"), "{warning}");
+    said(&Cli::offline(), 3, &format!("backup check {plain}")).await;
     said(&as_nightly, 1, &format!("token recovery-key --to {wrong}")).await;
     let created = said(&as_old, 0, &format!("token recovery-key --to {recovery}")).await;
     let id = &created.split_once("recovery key ").expect("its id is printed").1[..8];
@@ -71,9 +72,12 @@ async fn s3_keys_are_restored_with_the_recovery_key() {
         said(&as_new, 1, &format!("restore {backup} --recovery-key {wrong}")).await.contains("does not open")
     );
     said(&as_new, 0, &format!("restore {backup} --recovery-key {recovery}")).await;
+    said(&as_new, 0, "cluster take-over --yes").await;
     await_s3_answer(&new_s3, &key, "ListAllMyBucketsResult").await;
 
-    let warning = said(&as_late, 0, &format!("restore {backup}")).await;
+    assert!(said(&as_late, 2, &format!("restore {backup}")).await.contains("--recovery-key"));
+    let warning = said(&as_late, 0, &format!("restore {backup} --yes")).await;
+    said(&as_late, 0, "cluster take-over --yes").await;
     assert!(warning.contains("--recovery-key") && warning.contains("--zookeeper-login-from"), "{warning}");
     await_s3_answer(&late_s3, &key, "has no signing key").await;
     let shown = as_late.text("token show shop").await;
@@ -113,6 +117,8 @@ async fn tokens_are_restored_once() {
     let new = SecuredCluster::start(Shape { groups: 2, ..one_node() }.with(&["shards=24"])).await;
     new.cli().expect(0, &["restore", &backup]).await;
     let put = async |token: &str| new.cli_as(token).run("kv put app/1 v").await;
+    assert!(put(&app).await.stderr.contains("unauthorized"));
+    assert!(new.cli().text("cluster take-over --yes").await.contains("tokens: app"));
     until("the old token is good in the new cluster", async || put(&app).await.status.success()).await;
     put(&new.admin).await.expect(0, &[]);
     for refused in [&gone, &old.admin] {
@@ -273,8 +279,8 @@ async fn an_unfinished_upgrade_is_refused() {
     assert!(!cluster.cli().text("space list").await.contains("flotilla-restore"));
 }
 
-/// A restore that is killed with all keys written has lifted no rule, and its schedule does not run. With `--paused`, that waits even
-/// beyond the end, whichever run reaches it.
+/// A restore that is killed with all keys written has lifted no rule, and its schedule does not run. That waits for the take-over,
+/// whichever run reaches the end.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_restore_lifts_no_rule_and_runs_no_schedule() {
     let shape = || one_node().with(&["services.schedule.enabled=true"]);
@@ -304,18 +310,19 @@ async fn a_killed_restore_lifts_no_rule_and_runs_no_schedule() {
     // A new cluster's space without rules gets the backup's at the end.
     new.flotilla(0, "space create last").await;
     let node = waiting(&new.seeds()[0], "PUT /v1/spaces/last", &barrier).await;
-    let mut killed = Cli::new(&node).spawn(&["restore", &backup, "--paused"]);
+    let mut killed = Cli::new(&node).spawn(&["restore", &backup]);
     in_time(barrier.wait()).await;
     killed.kill().await.unwrap();
 
     let cli = new.cli();
     assert_eq!(billing(&new).await, ("read-only".into(), 1.into()));
-    assert_eq!(cli.text("kv scan --space billing --keys-only").await.lines().count(), 2);
-    assert!(said(&cli, 1, "kv put invoice 0 --space billing").await.contains("read-only"));
+    new.api(1).get("/v1/spaces/billing/kv/invoice").await.expect(503);
     assert!(said(&cli, 1, "automation resume schedules").await.contains("partial data"));
     // More than the schedule's interval.
     sleep(Duration::from_secs(3)).await;
     assert!(said(&cli, 0, &format!("restore {backup}")).await.contains("schedules: clean-up"));
+    assert_eq!(cli.text("kv scan --space billing --keys-only").await.lines().count(), 2);
+    assert!(said(&cli, 1, "kv put invoice 0 --space billing").await.contains("read-only"));
     until("the doctor names the pause", async || {
         Vec::from_iter(cli.run("doctor").await.text().split_whitespace())
             .join(" ")
@@ -323,7 +330,7 @@ async fn a_killed_restore_lifts_no_rule_and_runs_no_schedule() {
     })
     .await;
     assert!(!was_called.load(Ordering::Relaxed));
-    said(&cli, 0, "automation resume --all").await;
+    assert!(said(&cli, 0, "cluster take-over --yes").await.contains("schedules: clean-up"));
     until("the schedule runs", async || was_called.load(Ordering::Relaxed)).await;
     cli.expect(0, "space set billing --access full --keys-max 9").await;
     cli.expect(0, "kv put invoice 0 --space billing").await;
@@ -332,6 +339,7 @@ async fn a_killed_restore_lifts_no_rule_and_runs_no_schedule() {
     assert_eq!(cli.text("kv get invoice --space billing").await.trim(), "0");
     cli.expect(0, &format!("{again} --yes")).await;
     assert_eq!(billing(&new).await, ("full".into(), 9.into()));
+    cli.expect(0, "cluster take-over --yes").await;
     assert_eq!(cli.json("automation list").await["pauses"], serde_json::json!([]));
 }
 
@@ -453,8 +461,8 @@ async fn a_late_restore_overwrites_nothing() {
         let words: Vec<&str> = ["restore", &backup].into_iter().chain(option).collect();
         let mut late = new.cli().spawn(&words[..]);
         eventually("some keys are restored", || async {
-            let page = client.scan(Range::default()).next_page().await.ok()??;
-            (!page.records.is_empty()).then_some(())
+            let spaces = new.nodes()[0].get_json("/v1/spaces").await?;
+            (spaces["spaces"][0]["keys"].as_u64()? > 0).then_some(())
         })
         .await;
         late.signal("STOP");

@@ -93,7 +93,8 @@ async fn backup_schedules_start_at_the_take_over() {
 
     for cluster in [&new, &plain] {
         cluster.cli().run(&format!("restore {backup}")).await.expect(0, &["cluster take-over", &nightly]);
-        cluster.cli().run("cluster take-over --dry-run").await.expect(0, &[&nightly, &points]);
+        let listed = cluster.cli().text("cluster take-over --dry-run").await;
+        assert!(listed.contains(&nightly) && listed.contains(&points), "{listed}");
         cluster.cli().run("cluster take-over").await.expect(2, &[&nightly, "--yes"]);
         assert!(schedule(cluster).await.is_null());
     }
@@ -104,7 +105,7 @@ async fn backup_schedules_start_at_the_take_over() {
             && !new.cli().json("restore-point schedule").await["last_point"].is_null()
     })
     .await;
-    new.cli().run("cluster take-over").await.expect(0, &["nothing waits"]);
+    assert!(new.cli().text("cluster take-over").await.contains("nothing waits"));
 
     plain.cli().run("cluster take-over --yes").await.expect(1, &["backup.passphrase_file"]);
     assert!(schedule(&plain).await.is_null());

@@ -101,7 +101,8 @@ async fn chosen_logins_follow_their_token() {
     assert_eq!(connection.next_frame().await, None);
 
     let cli = restored.secured.cli();
-    cli.expect(0, format!("restore {backup}").as_str()).await;
+    cli.expect(0, format!("restore {backup} --yes").as_str()).await;
+    cli.expect(0, "cluster take-over --yes").await;
     restored.await_s3_answer(OLD, "has no signing key").await;
     assert!(restored.log_in_to_kafka(OLD).await.is_none());
     cli.expect(0, format!("restore {backup} --space flotilla-signing --recovery-key {recovery}").as_str())

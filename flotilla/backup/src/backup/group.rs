@@ -39,6 +39,9 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// How far a group's time may drift from the time of day before the expiries in earlier points count as wrong.
 const CLOCK_DRIFT_MS_MAX: u128 = 5_000;
 
+/// How long a continuous copy goes on without a lost value. A repair is no change of the key, so only a new copy would get it.
+const LOST_VALUE_RETRY_MS: u64 = 3_600_000;
+
 /// A group's data as received so far.
 pub(crate) struct PartialGroupSnapshot {
     /// The group's time, in milliseconds.
@@ -69,6 +72,8 @@ pub(crate) struct PartialGroupSnapshot {
     pub(crate) recorded_shards: BTreeSet<u32>,
     /// Those of them that the last point took from another group.
     departed_shards: BTreeSet<u32>,
+    /// The time of the first point that lacked one of `lost_keys`.
+    lacking_since_ms: Option<u64>,
     /// Whether a key has had a deadline.
     has_deadlines: bool,
     /// The time of day minus the group's time, at the first point with a deadline.
@@ -105,6 +110,7 @@ impl PartialGroupSnapshot {
             usage: BTreeMap::new(),
             recorded_shards: BTreeSet::new(),
             departed_shards: BTreeSet::new(),
+            lacking_since_ms: None,
             has_deadlines: false,
             deadline_offset_ms: None,
         })
@@ -115,6 +121,8 @@ impl PartialGroupSnapshot {
         self.departed_shards
             .extend(self.recorded_shards.iter().filter(|shard| owned.binary_search(shard).is_err()));
         self.recorded_shards.extend(owned);
+        self.lacking_since_ms =
+            (!self.lost_keys.is_empty()).then(|| self.lacking_since_ms.unwrap_or(taken_ms));
         if self.has_deadlines && self.deadline_offset_ms.is_none() {
             self.deadline_offset_ms = Some(self.clock_offset_ms(taken_ms));
         }
@@ -126,8 +134,10 @@ impl PartialGroupSnapshot {
 
     /// Whether its changes do not suffice for a point of `taken_ms`. Either a shard is back without having been cleared, because its
     /// new group was given up, or the deadlines in earlier points are wrong, because clocks were set or the group's time stood still.
+    /// Or a lost value may be back.
     pub(crate) fn needs_new_copy(&self, owned: &[u32], taken_ms: u64) -> bool {
         owned.iter().any(|shard| self.departed_shards.contains(shard))
+            || self.lacking_since_ms.is_some_and(|since_ms| since_ms.abs_diff(taken_ms) > LOST_VALUE_RETRY_MS)
             || self
                 .deadline_offset_ms
                 .is_some_and(|first| first.abs_diff(self.clock_offset_ms(taken_ms)) > CLOCK_DRIFT_MS_MAX)

@@ -19,6 +19,7 @@ use crate::cluster::connector::{Context, connect_unlimited};
 use crate::cluster::space_list::fetch_latest_spaces;
 use crate::error::Error;
 use crate::format::manifest::StoredBackup;
+use crate::kinds::find_space_id;
 use crate::observer::Question;
 use crate::points::lookup::open_named_backup;
 use client::Client;
@@ -156,6 +157,12 @@ impl<'a> PlannedRestore<'a> {
             false => PAUSED_MEANWHILE,
         }));
         observer.note(&text);
+        if find_space_id(&manifest.spaces, proto::RESTORE_SPACE).is_some() {
+            observer.warn(
+                "this point was taken during another restore: it may have only a part of that one's changes, and a space that was \
+                 being loaded is closed in it",
+            );
+        }
         if !self.overwrites_items() {
             return Ok(());
         }

@@ -51,8 +51,10 @@ fn compose_runs_a_cluster() {
     let compose: Value = serde_saphyr::from_str(COMPOSE).expect("YAML");
     let services = compose["services"].as_object().expect("services");
     // Services with a profile start only on request.
-    let nodes: Vec<_> =
-        services.iter().filter(|(name, it)| it["profiles"].is_null() && *name != "worker").collect();
+    let nodes: Vec<_> = services
+        .iter()
+        .filter(|(name, it)| it["profiles"].is_null() && !["create", "worker"].contains(&name.as_str()))
+        .collect();
     assert_eq!(services["worker"]["command"][0], "worker");
     assert_eq!(services["worker"]["environment"]["FLOTILLA_NODES"], "n1:7101,n2:7101,n3:7101");
     assert_eq!(nodes.len(), 3);

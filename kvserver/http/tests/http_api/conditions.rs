@@ -89,6 +89,8 @@ async fn etags_differ_after_a_key_is_recreated() {
 async fn writes_on_any_condition() {
     let stand = Stand::new().await;
     let mut wire = Wire::connect(stand.address).await;
+    // That of the stored keys.
+    stand.fake.state.lock().unwrap().revision = 1;
     type Headers = &'static [(&'static str, &'static str)];
     let cases: [(Headers, u16, u16); 9] = [
         (&[("if-match", "\"7\", \"1-1\"")], 200, 412),

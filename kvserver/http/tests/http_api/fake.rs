@@ -55,7 +55,7 @@ pub(crate) struct State {
     pub(crate) racing_write: Option<(Bytes, Entry)>,
     /// What another admin changes right after the next read of the attributes.
     pub(crate) racing_change: Option<ClusterChange>,
-    revision: u64,
+    pub(crate) revision: u64,
 }
 
 pub(crate) struct Fake {
@@ -314,7 +314,7 @@ impl Fake {
                 Ok(operations::Reply::Counted {
                     value,
                     version: Version(value as u64),
-                    revision: Revision(1),
+                    revision: Revision(value as u64),
                 })
             }
             _ => Err(Error::new(Code::NotFound, "nothing here")),

@@ -74,9 +74,7 @@ fn keys_that_left_no_trace_count_too() {
 #[test]
 fn version_one_names_a_first_write() {
     let fence = WritePrecondition::Exactly { version: Version(1), revision: Revision(7) };
-    assert!(meets_condition(fence, Version(14), Revision(7)));
-    assert!(
-        !meets_condition(fence, Version(3), Revision(7)) && !meets_condition(fence, Version(16), Revision(8))
-    );
-    assert!(!meets_condition(WritePrecondition::Version(Version(1)), Version(14), Revision(7)));
+    assert!(fence.holds_for(Version(14), Revision(7)));
+    assert!(!fence.holds_for(Version(3), Revision(7)) && !fence.holds_for(Version(16), Revision(8)));
+    assert!(!WritePrecondition::Version(Version(1)).holds_for(Version(14), Revision(7)));
 }

@@ -174,7 +174,7 @@ impl RouterHarness {
             group.bootstrap(&members).await.unwrap();
             let all = (0..SHARDS).map(ShardId).filter(|_| id == SOURCE).collect::<ShardSet>();
             let replica = Arc::new(Replica::new(group, all, BOUNDS));
-            replica.bootstrap_shards().await;
+            replica.bootstrap_shards(proto::GroupKnownSpaces::default()).await;
             replica.wait_until_ready(TIMEOUT).await.unwrap();
             router.replicas.insert(replica);
         }

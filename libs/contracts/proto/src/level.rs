@@ -151,6 +151,13 @@ impl FormatLevel {
     pub const LATEST: Self = Self::OWN_SPACES;
 }
 
+impl Spaces {
+    /// What the state machines of a cluster at `level` are told.
+    pub fn known_at(&self, level: FormatLevel) -> crate::GroupKnownSpaces {
+        if level >= FormatLevel::UNIQUE_VERSIONS { self.known_with_users() } else { self.known() }
+    }
+}
+
 impl fmt::Display for FormatLevel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "level {}", self.0)

@@ -2,7 +2,7 @@
 //! controller keeps the list ([`Spaces`]); the groups' state machines receive the live ids ([`GroupKnownSpaces`]). The `default`
 //! space, used unless the caller names another, always exists and is in neither list.
 
-use crate::{FormatLevel, SpaceAccessMode, SpaceId};
+use crate::{SpaceAccessMode, SpaceId};
 use bincode::de::Decoder;
 use bincode::de::read::Reader;
 use bincode::enc::Encoder;
@@ -172,14 +172,13 @@ impl Spaces {
         GroupKnownSpaces::new(self.last, self.live.keys().copied())
     }
 
-    /// The same with [`GroupKnownSpaces::of_users`], if a cluster at `level` has those.
-    pub fn known_at(&self, level: FormatLevel) -> GroupKnownSpaces {
-        let mut known = self.known();
-        if level >= FormatLevel::UNIQUE_VERSIONS {
-            let of_users = self.live.iter().filter(|(_, space)| !is_own_space(&space.name));
-            known.of_users = of_users.map(|(id, _)| *id).chain([SpaceId::DEFAULT]).collect();
+    /// The same with [`GroupKnownSpaces::of_users`].
+    pub(crate) fn known_with_users(&self) -> GroupKnownSpaces {
+        let of_users = self.live.iter().filter(|(_, space)| !is_own_space(&space.name));
+        GroupKnownSpaces {
+            of_users: of_users.map(|(id, _)| *id).chain([SpaceId::DEFAULT]).collect(),
+            ..self.known()
         }
-        known
     }
 }
 
@@ -190,7 +189,7 @@ pub struct GroupKnownSpaces {
     pub last: SpaceId,
     /// The existing spaces; no id exceeds `last`.
     pub live: BTreeSet<SpaceId>,
-    /// `default`, and those of them that are not [flotilla's own](is_own_space). Empty below [`FormatLevel::UNIQUE_VERSIONS`].
+    /// `default`, and those of them that are not [flotilla's own](is_own_space). Empty below level 6.
     pub of_users: BTreeSet<SpaceId>,
 }
 
@@ -265,9 +264,9 @@ mod tests {
         let space = |name: &str| Space { name: name.into(), ..Space::default() };
         let live = [(SpaceId(1), space("redis.1")), (SpaceId(2), space("shop"))].into();
         let spaces = Spaces { last: SpaceId(2), live };
-        let old = spaces.known_at(FormatLevel(5));
+        let old = spaces.known();
         assert_eq!(crate::encode(&old), [1, 2, 2, 1, 2]);
-        let new = spaces.known_at(FormatLevel::UNIQUE_VERSIONS);
+        let new = spaces.known_with_users();
         assert_eq!(crate::encode(&new), [1, 255, 2, 0, 2, 2, 2, 1, 2]);
         let mut merged: GroupKnownSpaces = crate::decode(&crate::encode(&new)).unwrap();
         merged.merge(&old);

@@ -1,6 +1,6 @@
 //! Lays out the operations on one key and puts them into words, for the page in [`html`](crate::html) and for other displays.
 
-use crate::register::{Access, Register, State};
+use crate::register::{Access, Register, Reply, State};
 use crate::{Answer, Call, Core, End, History, Model as _, Operation};
 use std::collections::BTreeMap;
 
@@ -142,8 +142,12 @@ impl<'h> Drawing<'h> {
         for &place in self.core.into_iter().flat_map(|core| &core.prefix) {
             let state = states.last().cloned().unwrap_or_else(|| register.initial());
             let write = Access::of(self.calls[place].operation).filter(|(its, _)| *its == self.key);
-            // A read leaves it as it is, and the checker has held the answers against it.
-            let next = write.and_then(|(_, access)| register.step(&state, &access, None));
+            // A read leaves it as it is, and the checker has held the answers against it. That of a write may say its version.
+            let reply = match self.calls[place].end {
+                End::Answered(answer) => Reply::of(answer),
+                End::Unknown | End::Failed => None,
+            };
+            let next = write.and_then(|(_, access)| register.step(&state, &access, reply.as_ref()));
             states.push(next.unwrap_or(state));
         }
         states
@@ -208,13 +212,15 @@ fn operation_text(operation: &Operation, length_max: usize) -> String {
 }
 
 pub(crate) fn state_text(state: &State) -> String {
+    let known =
+        |version: Option<u64>| version.map_or(String::new(), |version| format!(" at version {version}"));
     match state {
         State::Absent => "absent".to_owned(),
         State::Present { value: Some(value), version } => {
-            format!("{}{}", cut(&shown(value), SHOWN_MAX), at_version(*version))
+            format!("{}{}", cut(&shown(value), SHOWN_MAX), known(*version))
         }
         State::Present { value: None, version } => {
-            format!("a value that no client read{}", at_version(*version))
+            format!("a value that no client read{}", known(*version))
         }
     }
 }

@@ -551,6 +551,11 @@ impl Host {
 }
 
 impl SharedNodeState {
+    /// Whether a restore keeps the cluster's clients away.
+    pub(crate) fn is_offline(&self) -> bool {
+        self.environment.automation_pauses.list().contains(proto::CLIENTS_PAUSE)
+    }
+
     pub(crate) fn new(mut context: NodeContext, mut environment: HostEnvironment) -> Arc<Self> {
         let pauses = Arc::new(PauseDetector::new(context.node, environment.wall_clock.clone()));
         let clients = (&context.client, &context.founder);

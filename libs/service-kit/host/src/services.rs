@@ -280,8 +280,12 @@ impl Services {
         collect_statuses(&self.parts)
     }
 
-    /// The listeners that should be open and are not, except those that the access settings block.
+    /// The listeners that should be open and are not, except those that the access settings block. None should while the cluster is
+    /// offline.
     pub fn closed_listeners(&self) -> Vec<PartStatus> {
+        if self.node.is_offline() {
+            return Vec::new();
+        }
         let mut listeners = collect_statuses(&self.required_listeners);
         listeners.retain(|listener| !listener.is_running());
         listeners

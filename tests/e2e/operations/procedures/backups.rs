@@ -54,6 +54,7 @@ pub async fn restore_beside_other_data(backup: &Backup) {
     target.command(&["space", "create", "other"]).await;
     target.command(&["kv", "put", "k", "v", "--space", "other"]).await;
     target.command(&["restore", &backup.path, "--into-existing", "--yes"]).await;
+    target.command(&["cluster", "take-over", "--yes"]).await;
     let exceptions = [
         "files: the open upload",
         "routes: {balancer}/drained/",
@@ -73,17 +74,19 @@ pub async fn restore_beside_other_data(backup: &Backup) {
 pub async fn abandon_and_repeat_restore(backup: &Backup) {
     let mut target =
         Installation::start(Shape { settings: vec!["chunks.bytes_max=2000000".into()], ..one_node() }).await;
-    let failed = target.try_command(&["restore", &backup.path]).await;
+    let failed = target.try_command(&["restore", &backup.path, "--yes"]).await;
     assert_eq!(failed.code(), Some(1), "{}", failed.stderr);
     target.command(&["space", "remove", "flotilla-restore", "--yes"]).await;
     until("the restore's chunks are freed", async || {
         target.get_json("/v1/services/chunks/local").await["chunks"] == 0
     })
     .await;
+    target.command(&["automation", "resume", "clients"]).await;
     target.command(&["damage", "list"]).await;
     take(&target, &Ledger::default(), None).await;
     nodes::restart(&mut target, 1, |cluster| cluster.node(1).set("chunks.bytes_max=0")).await;
     target.command(&["restore", &backup.path, "--into-existing"]).await;
+    target.command(&["cluster", "take-over", "--yes"]).await;
     backup.ledger.clone().verify_and_write(&target, "a restore that followed an abandoned one").await;
 }
 
@@ -108,6 +111,7 @@ fn recovery_key_path(folder: &TempDir) -> String {
 async fn restore_with_credentials(target: &mut Installation, backup: &Backup) {
     target.start_nodes().await;
     target.command(&["restore", &backup.path, "--recovery-key", &recovery_key_path(&backup.folder)]).await;
+    target.command(&["cluster", "take-over", "--yes"]).await;
     target.credentials = backup.credentials.clone();
     target.await_token().await;
 }

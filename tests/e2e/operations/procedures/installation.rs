@@ -147,6 +147,12 @@ impl Installation {
         self.await_s3_key().await;
     }
 
+    /// Without one, backups lack the signing key.
+    pub async fn create_recovery_key(&self) {
+        let file = self.cluster.directory().join("recovery-key").display().to_string();
+        self.command(&["token", "recovery-key", "--to", &file]).await;
+    }
+
     /// Waits until every node accepts the clients' S3 key. A node loads the signing key apart from the tokens, and possibly later.
     async fn await_s3_key(&self) {
         for id in self.node_ids() {

@@ -52,25 +52,26 @@ async fn a_restored_key_repeats_no_version() {
     let original = Cluster::start(one_node()).await;
     let backup = original.path("backup");
     run_all(&original, &format!("kv put stock 10; kv put stock 9; backup {backup}; kv put stock 8")).await;
-    let mut seen = vec![Version(1), Version(2), Version(3)];
-    let mut sell_out = async |cluster: &Cluster| {
+    let original_versions = || vec![Version(1), Version(2), Version(3)];
+    let sell_out = async |cluster: &Cluster, seen: &mut Vec<Version>| {
         let client = cluster.client().await;
         let restored = client.get("stock").await.unwrap().unwrap().version;
         let sold = client.put("stock", "0").await.unwrap().version;
         assert!(seen.iter().all(|earlier| *earlier < restored), "{restored} after {seen:?}");
         assert!(sold.0 == restored.0 + 1 && sold.0 < 1 << 53, "{sold} after {restored}");
-        for earlier in &seen {
+        for earlier in seen.iter() {
             let stale = client.put_if("stock", "7", client::WritePrecondition::Version(*earlier)).await;
             assert!(matches!(stale, Err(Error::VersionMismatch { .. })), "{stale:?}");
         }
         seen.extend([restored, sold]);
     };
+    let mut seen = original_versions();
     for _ in 0..2 {
         let cluster = Cluster::start(one_node()).await;
         run_all(&cluster, &format!("restore {backup}")).await;
-        sell_out(&cluster).await;
+        sell_out(&cluster, &mut seen).await;
         cluster.api(1).send("PUT /v1/kv/fresh", "v").await.expect(201);
     }
     run_all(&original, &format!("kv delete stock; restore {backup} --replace --yes")).await;
-    sell_out(&original).await;
+    sell_out(&original, &mut original_versions()).await;
 }

@@ -110,7 +110,7 @@ async fn inspect_and_restore(level: u8, samples: &[SampleItem]) -> (RestoreNode,
     let whole = async {
         let node = RestoreNode::start(level).await;
         // The backup's scrape targets and alert receivers are not this test's to call.
-        node.cli.expect(0, &["restore", BACKUP, "--paused"]).await;
+        node.cli.expect(0, &["restore", BACKUP, "--yes"]).await;
         node.assert_restored(samples).await;
         node
     };

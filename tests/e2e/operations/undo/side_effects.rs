@@ -77,6 +77,7 @@ async fn changes_before_the_pause_go_back() {
 async fn a_deleted_application_returns() {
     let node = SecuredCluster::start(one_node()).await;
     let (cli, backup, adoption) = (node.cli(), node.cluster.path("backup"), "app create shop --adopt");
+    cli.expect(0, &["token", "recovery-key", "--to", &node.cluster.path("recovery-key")]).await;
     let damage = "app delete shop --yes; space delete app.shop --yes; app create blog";
     for line in
         format!("app create shop; kv put k old --space app.shop; backup {backup}; {damage}").split("; ")

@@ -56,9 +56,12 @@ async fn conditions_hold_through_a_follower() {
         let tag = seen.header("etag").unwrap();
         assert_eq!(ask(&delete, &[("if-match", tag)], "").await.status, 204);
         assert_eq!(ask(&put, &[], "a").await.status, 201);
-        assert_eq!(ask(&put, &[], "b").await.header("flotilla-version"), Some("2"));
-        assert_eq!(ask(&delete, &[("if-match", tag)], "").await.status, 412, "this is another life");
-        assert_eq!(ask(&delete, &[("if-match", "\"2\"")], "").await.status, 204);
+        let second = ask(&put, &[], "b").await;
+        for earlier in [tag, "\"2\""] {
+            assert_eq!(ask(&delete, &[("if-match", earlier)], "").await.status, 412, "this is another life");
+        }
+        let version = format!("\"{}\"", second.header("flotilla-version").unwrap());
+        assert_eq!(ask(&delete, &[("if-match", &version)], "").await.status, 204);
         assert_eq!(ask(&delete, &[], "").await.said().1, "not_found");
     }
 }

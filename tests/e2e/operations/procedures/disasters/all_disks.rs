@@ -31,6 +31,7 @@ async fn a_backup_replaces_all_disks() {
     runbook.run(&new, "flotilla cluster create --recovery-key recovery-key", &paths).await;
     new.start_nodes().await;
     runbook.run(&new, "flotilla restore monday --recovery-key recovery-key", &paths).await;
+    runbook.run(&new, "flotilla cluster take-over", &[]).await;
     new.credentials = credentials;
     new.await_token().await;
     assert_eq!(missing_keys(&new, &acknowledged).await, Vec::<String>::new());

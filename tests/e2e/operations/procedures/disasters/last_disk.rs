@@ -61,6 +61,7 @@ async fn the_last_disk_is_enough() {
     let mut new = Installation::prepare(one_node()).await;
     new.start_nodes().await;
     runbook.run(&new, "flotilla restore recovered --recovery-key recovery-key", &paths).await;
+    runbook.run(&new, "flotilla cluster take-over", &[]).await;
     drop(runbook);
 
     new.credentials = old.credentials.clone();

@@ -15,6 +15,7 @@ const REBUILD: &str = "flotilla controller rebuild --yes";
 async fn start() -> Installation {
     let settings = vec![format!("shards={SHARDS}")];
     let installation = Installation::start(Shape { nodes: 6, groups: 2, settings, ..Shape::default() }).await;
+    installation.create_recovery_key().await;
     // A slow node must not change the layout.
     installation.command(&["node", "dead-after", "1m"]).await;
     installation.command(&["shard", "balancer", "off"]).await;
@@ -143,6 +144,6 @@ async fn a_group_is_lost_with_the_controller() {
     installation.cluster.kill_all().await;
     let mut restored = Installation::prepare(Shape { nodes: 1, ..Shape::default() }).await;
     restored.start_nodes().await;
-    assert_partial(&restored.try_command(&["restore", partial]).await, 0);
+    assert_partial(&restored.try_command(&["restore", partial, "--yes"]).await, 0);
     assert_eq!(missing_keys(&restored, &kept).await, [""; 0]);
 }

@@ -38,6 +38,7 @@ impl Scenario {
         // The nodes of g2 join later, because any founder may end up with the controller.
         let mut installation =
             Installation::start(Shape { nodes: replicas, settings, ..Shape::default() }).await;
+        installation.create_recovery_key().await;
         // A slow node must not change the layout.
         installation.command(&["node", "dead-after", "1m"]).await;
         installation.command(&["shard", "balancer", "off"]).await;

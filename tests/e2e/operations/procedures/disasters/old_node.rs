@@ -19,13 +19,15 @@ async fn an_old_node_is_refused_and_keeps_its_data() {
     installation.start_nodes().await;
     installation.create_credentials("clients").await;
     let ledger = Ledger::begin(&installation).await;
+    installation.create_recovery_key().await;
     installation.command(&["backup", &backup]).await;
     let old_id = cluster_id(&installation).await;
     let mut old_node = lose_cluster(&mut installation.cluster, &old_data).await;
 
     installation.credentials = first_credentials;
     installation.start_nodes().await;
-    installation.command(&["restore", &backup]).await;
+    installation.command(&["restore", &backup, "--yes"]).await;
+    installation.command(&["cluster", "take-over", "--yes"]).await;
     installation.create_credentials("successors").await;
     assert_ne!(cluster_id(&installation).await, old_id);
     let load = BackgroundLoad::start(&installation).await;

@@ -50,7 +50,9 @@ impl Runbook {
         let words = command.strip_prefix("flotilla ").expect("our command").split(' ');
         let words =
             words.map(|word| replacements.iter().find(|(old, _)| *old == word).map_or(word, |(_, new)| *new));
-        let ended = installation.try_command(&Vec::from_iter(words)).await;
+        // An operator answers its question.
+        let consent = command.ends_with("take-over").then_some("--yes");
+        let ended = installation.try_command(&Vec::from_iter(words.chain(consent))).await;
         self.duration.set(self.opened_at.elapsed());
         ended
     }

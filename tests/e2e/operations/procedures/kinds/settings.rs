@@ -21,7 +21,8 @@ impl Kind for Settings {
     fn write<'a>(&'a self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items> {
         Box::pin(async move {
             let (name, value) = ("services.logs.retention_bytes", (20 << 30) + round);
-            to.send(&format!("PUT {SETTINGS}/{name}"), json!({"value": value}).to_string()).await;
+            to.send(&format!("PUT {SETTINGS}/{name}?confirm=true"), json!({"value": value}).to_string())
+                .await;
             vec![(name.into(), value.to_string().into())]
         })
     }

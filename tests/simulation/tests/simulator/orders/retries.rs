@@ -3,7 +3,7 @@
 use super::cluster::{Cluster, ClusterShape};
 use bytes::Bytes;
 use client::{
-    Client, Draft, Operation, Range, Request, Response, Transport, TransportError, Version, WritePrecondition,
+    Client, Draft, Operation, Range, Request, Response, Transport, TransportError, WritePrecondition,
 };
 use futures_util::future::{BoxFuture, join_all};
 use hyper::{HeaderMap, Method};
@@ -43,9 +43,9 @@ async fn send(cluster: &Cluster, node: u64, message: &Message) -> (u16, HeaderMa
     (reply.status.as_u16(), reply.headers, reply.body)
 }
 
-async fn versions(client: &Client, prefix: &str) -> Vec<Version> {
+async fn are_written_once(client: &Client, prefix: &str) -> Vec<bool> {
     let records = client.scan(Range::prefix(prefix)).collect(10_000).await.unwrap();
-    records.iter().map(|record| record.version).collect()
+    records.iter().map(|record| record.version.is_first(record.revision)).collect()
 }
 
 /// One write of each kind, with its status.
@@ -94,7 +94,7 @@ async fn keyed_writes_take_effect_once() {
         assert!(replies.len() == 1 && replies[0].0 == status, "{message:?}: {replies:?}");
         answered.push((message, replies.remove(0)));
     }
-    assert_eq!(versions(&client, "once/").await, [Version(1); 6]);
+    assert_eq!(are_written_once(&client, "once/").await, [true; 6]);
     assert_eq!(client.delete_prefix("jobs/").await, Ok(9));
     for key in ["old/read", "old/gate"] {
         client.put(key, "after").await.unwrap();
@@ -124,7 +124,7 @@ async fn keyed_writes_take_effect_once() {
     ] {
         assert_eq!(send(&cluster, 1, &other).await.0, 422, "{other:?}");
     }
-    assert_eq!(versions(&client, "").await, [Version(1); 8]);
+    assert_eq!(are_written_once(&client, "").await, [true; 8]);
     assert_eq!(client.put_next("jobs/", "v").await.unwrap().number, 20);
 }
 
@@ -139,7 +139,7 @@ async fn an_interrupted_request_is_not_repeated() {
         let reply = send(&cluster, 1, &keyed("a", &format!("DELETE /v1/kv?{query}"), "")).await;
         assert_eq!(reply.0, status, "{reply:?}");
     }
-    assert!(!versions(&client, "a/").await.is_empty());
+    assert!(!are_written_once(&client, "a/").await.is_empty());
 }
 
 /// An outage of the receipt's group begins at each step of a request in turn, and outlasts the claim. If the node knew the first
@@ -229,7 +229,7 @@ async fn the_client_retries_whole_requests() {
         for attempt in &attempts {
             breaker.http.exchange(attempt).await.unwrap();
         }
-        assert_eq!(versions(&client, "").await, [Version(1); 4]);
+        assert_eq!(are_written_once(&client, "").await, [true; 4]);
         cluster.tear_down().await;
     }
 }
