@@ -140,7 +140,8 @@ async function editor(page, { api, sh }) {
   assert.equal(await page.locator("main img, main script").count(), 0);
   await sh(created.command);
   assert.equal(await api("GET", path), value);
-  await sh(deleted.command.replace("--version 4", "--version 1"));
+  const { version } = JSON.parse(await sh(`flotilla kv get --output json -- '${key}'`));
+  await sh(deleted.command.replace("--version 4", `--version ${version}`));
   await assert.rejects(api("GET", path), /: 404/);
 }
 

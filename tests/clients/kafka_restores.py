@@ -38,6 +38,7 @@ def restored_topic(cluster: Cluster) -> None:
     produce(["kept"])
     assert read_until(member, "kept") == ["kept"]
     member.commit(offsets=[TopicPartition(topic, 0, 1)], asynchronous=False)
+    cluster.command("token", "recovery-key", "--to", str(cluster.folder / "recovery-key"))
     cluster.command("backup", backup)
     produce(["discarded"])
     for consumer in (member, assigned):
