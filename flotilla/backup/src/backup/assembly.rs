@@ -12,7 +12,7 @@ use crate::format::inventory::BackupInventory;
 use crate::format::manifest::{StoredBackup, merge_chain};
 use crate::format::merge::{EntryMerger, PeekableEntries, SortedEntrySource};
 use crate::format::parts::{BackupPartReader, BackupPartWriter, PartChecksum};
-use crate::format::tree_history::TreeHistoryFilter;
+use crate::format::tree_history::{TreeHistoryFilter, follows_lost_version};
 use crate::kinds::{find_space_id, is_bulk_space};
 use crate::observer::Observer;
 use crate::store::path::BackupPath;
@@ -78,6 +78,7 @@ struct GroupSnapshotReader<'a> {
     sequences: Changes<u64>,
     recorded_shards: &'a BTreeSet<u32>,
     leases: &'a BTreeMap<LeaseId, u64>,
+    lost_keys: &'a BTreeSet<EntrySortKey>,
 }
 
 /// Iterates over the entries of a cluster snapshot. Only recorded shards have tombstones.
@@ -118,6 +119,7 @@ impl<'a> ClusterSnapshotEntryIter<'a> {
                     sequences: snapshot.sequences.read_changes(|_| true)?,
                     recorded_shards: &snapshot.recorded_shards,
                     leases: &snapshot.leases,
+                    lost_keys: &snapshot.lost_keys,
                 })
             });
         let groups = groups.collect::<Result<_, Error>>()?;
@@ -182,7 +184,10 @@ impl<'a> ClusterSnapshotEntryIter<'a> {
         place: &EntrySortKey,
         (version, value): (u64, Vec<u8>),
     ) -> Result<Option<KeyOrSequenceValue>, Error> {
-        if Some(place.space) == self.tree_space && self.tree_history.is_history(&place.key) {
+        if Some(place.space) == self.tree_space
+            && (self.tree_history.is_history(&place.key)
+                || follows_lost_version(place, self.groups[owner].lost_keys))
+        {
             return Ok(None);
         }
         if let EntryFilter::WithBlobRecords(inventory) = self.filter

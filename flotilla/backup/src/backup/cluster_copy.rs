@@ -74,26 +74,15 @@ impl<G: Borrow<PartialGroupSnapshot>> ClusterSnapshot<G> {
     }
 
     /// How many keys it lacks because their values are lost.
-    ///
-    /// # Errors
-    /// If one is a tree's record. Without it, an older version of its key would pass for the current one.
-    pub(crate) fn count_lost_values(&self) -> Result<u64, Error> {
-        let mut count = 0;
-        for (index, group) in self.group_snapshots().enumerate() {
-            let is_served =
-                |key: &&EntrySortKey| self.moment.owners.get(key.shard as usize) == Some(&Some(index));
-            for key in group.lost_keys.iter().filter(is_served) {
-                match self.moment.listed.iter().find(|space| space.id == key.space) {
-                    Some(space) if space.name == trees::SPACE => {
-                        return Err(Error::Failed(
-                            "a value of a tree is lost: `flotilla damage list` names it, and backups go on once you give it up".to_owned(),
-                        ));
-                    }
-                    space => count += u64::from(space.is_some()),
-                }
-            }
-        }
-        Ok(count)
+    pub(crate) fn count_lost_values(&self) -> u64 {
+        let counts = self.group_snapshots().enumerate().map(|(index, group)| {
+            let is_served = |key: &&EntrySortKey| {
+                self.moment.owners.get(key.shard as usize) == Some(&Some(index))
+                    && self.moment.listed.iter().any(|space| space.id == key.space)
+            };
+            group.lost_keys.iter().filter(is_served).count() as u64
+        });
+        counts.sum()
     }
 
     /// The revision of each tree, by name, at the group that served it.

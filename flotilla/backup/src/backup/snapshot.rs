@@ -84,7 +84,7 @@ pub(crate) fn describe_snapshot<G: Borrow<PartialGroupSnapshot>>(
     Ok(BackupManifest {
         id: format!("{:016x}{:016x}", random_u64(), random_u64()),
         missing_shards: copied.moment.missing_shards(),
-        lost_values: known.lost_values.or(NonZeroU64::new(copied.count_lost_values()?)),
+        lost_values: known.lost_values.or(NonZeroU64::new(copied.count_lost_values())),
         highest_revision: copied.highest_revision(),
         tree_revisions: copied.tree_revisions(),
         taken_ms: copied.moment.taken_ms,
