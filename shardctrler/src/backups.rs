@@ -1,13 +1,10 @@
-//! The cluster's backup schedule, the node that runs it, and the last good backup.
+//! The stored state of the schedule of dated backups. Others use it through [`ScheduleState`](crate::ScheduleState).
 //!
-//! This state holds no secret. It is in no backup, so a restored cluster does not inherit the schedule.
+//! Each change travels with the map. The state holds no secret.
 
+use crate::schedule::{BackupRecord, BackupSchedule, ScheduleKind, truncated};
 use bincode::{Decode, Encode};
 use proto::{ControllerError, NodeId};
-use std::ops::RangeInclusive;
-
-/// A recorded time that is further ahead than this came from a wrong clock.
-const CLOCK_TOLERANCE_MS: u64 = 60_000;
 
 /// What the controller knows of backups. Times are in milliseconds since 1970.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -31,22 +28,6 @@ pub struct BackupState {
     pub last_good: Option<BackupRecord>,
 }
 
-/// Where and how often the nodes take backups.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-#[non_exhaustive]
-pub struct BackupSchedule {
-    /// An absolute path or an `s3://` address.
-    pub destination: String,
-    /// The length of a period. Each period gets one backup.
-    pub interval_ms: u64,
-    /// A period begins this long after 1970 did.
-    pub offset_ms: u64,
-    /// How many backups stay.
-    pub keep: u32,
-    /// Whether the backups leave out files, topics, logs and metrics.
-    pub without_files: bool,
-}
-
 /// One node's attempt at a scheduled backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 #[non_exhaustive]
@@ -55,16 +36,6 @@ pub struct BackupRun {
     pub node: NodeId,
     /// When it began.
     pub started_ms: u64,
-}
-
-/// A backup that lacks nothing.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-#[non_exhaustive]
-pub struct BackupRecord {
-    /// The time of its snapshot.
-    pub taken_ms: u64,
-    /// Its folder or address.
-    pub location: String,
 }
 
 /// A change of the [`BackupState`]. The variants' numbers are on disk, so new ones go last.
@@ -102,57 +73,7 @@ pub enum BackupChange {
     Record(BackupRecord),
 }
 
-impl BackupRecord {
-    /// The record of the backup at `location`.
-    pub fn new(taken_ms: u64, location: &str) -> Self {
-        Self { taken_ms, location: truncated(location) }
-    }
-}
-
-impl BackupSchedule {
-    /// From a second to 366 days.
-    pub const INTERVAL_MS: RangeInclusive<u64> = 1_000..=366 * 86_400_000;
-
-    /// Checks the fields' ranges.
-    ///
-    /// # Errors
-    /// A sentence for the operator.
-    pub fn validate(&self) -> Result<(), &'static str> {
-        validate_destination(&self.destination)?;
-        if !Self::INTERVAL_MS.contains(&self.interval_ms) {
-            Err("the interval must be between a second and 366 days")
-        } else if self.keep == 0 {
-            Err("a schedule must keep at least one backup")
-        } else {
-            Ok(())
-        }
-    }
-
-    /// The start of the period after the one that holds `ms`.
-    fn next_period_ms(&self, ms: u64) -> u64 {
-        let elapsed =
-            (i128::from(ms) - i128::from(self.offset_ms)).checked_rem_euclid(self.interval_ms.into());
-        ms.saturating_add(self.interval_ms - elapsed.unwrap_or(0) as u64)
-    }
-}
-
 impl BackupState {
-    /// The longest destination, location and error.
-    pub const TEXT_CHARS_MAX: usize = 512;
-
-    /// How long until a backup is due; `None` without a schedule. One backup makes up for all missed periods.
-    pub fn due_in_ms(&self, now_ms: u64) -> Option<u64> {
-        let schedule = self.schedule.as_ref()?;
-        let last = self.completed.filter(|run| run.started_ms <= now_ms.saturating_add(CLOCK_TOLERANCE_MS));
-        Some(last.map_or(0, |run| schedule.next_period_ms(run.started_ms).saturating_sub(now_ms)))
-    }
-
-    /// The age of the last good backup, or else of the schedule. A time in the future counts as old, so that it hides no outage.
-    pub fn age_ms(&self, now_ms: u64) -> Option<u64> {
-        let scheduled = self.schedule.as_ref().map(|_| self.scheduled_since_ms);
-        Some(self.last_good.as_ref().map(|good| good.taken_ms).or(scheduled)?.abs_diff(now_ms))
-    }
-
     /// Applies a change.
     ///
     /// # Errors
@@ -166,7 +87,7 @@ impl BackupState {
             }
             BackupChange::Schedule { schedule, .. } if *schedule == self.schedule => return Ok(()),
             BackupChange::Schedule { schedule, now_ms } => {
-                schedule.iter().try_for_each(BackupSchedule::validate).map_err(invalid)?;
+                schedule.iter().try_for_each(|it| it.validate(ScheduleKind::Backups)).map_err(invalid)?;
                 *self = Self {
                     version: self.version,
                     schedule: schedule.clone(),
@@ -215,29 +136,17 @@ impl BackupState {
     }
 }
 
-pub(crate) fn validate_destination(destination: &str) -> Result<(), &'static str> {
-    if !destination.starts_with('/') && !destination.starts_with("s3://") {
-        Err("the destination must be an absolute path or an s3:// address")
-    } else if destination.chars().count() > BackupState::TEXT_CHARS_MAX {
-        Err("the destination is too long")
-    } else {
-        Ok(())
-    }
-}
-
-pub(crate) fn truncated(text: &str) -> String {
-    text.chars().take(BackupState::TEXT_CHARS_MAX).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::schedule::{ScheduleState, TEXT_CHARS_MAX};
 
     const HOUR_MS: u64 = 3_600_000;
 
     /// Sets a schedule for 03:00 of each day.
     fn nightly(keep: u32, hour: u64) -> BackupChange {
         let (interval_ms, offset_ms) = (24 * HOUR_MS, 3 * HOUR_MS);
+        let keep = Some(keep.to_string());
         let schedule =
             BackupSchedule { destination: "/b".into(), interval_ms, offset_ms, keep, without_files: false };
         BackupChange::Schedule { schedule: Some(schedule), now_ms: hour * HOUR_MS }
@@ -262,6 +171,10 @@ mod tests {
         state
     }
 
+    fn view_after(changes: &[BackupChange]) -> ScheduleState {
+        (&state_after(changes)).into()
+    }
+
     /// One of two nodes gets a run, and a node that has lost it to another node or schedule cannot end it.
     #[test]
     fn runs_are_fenced() {
@@ -278,10 +191,10 @@ mod tests {
     /// A backup is due at once, after a failure, once in each period, and after a run whose clock was ahead.
     #[test]
     fn each_period_gets_one_backup() {
-        let failed = state_after(&[nightly(7, 0), begin(1, 1, 10), finish(2, false)]);
+        let failed = view_after(&[nightly(7, 0), begin(1, 1, 10), finish(2, false)]);
         assert_eq!(failed.due_in_ms(10 * HOUR_MS), Some(0));
-        assert_eq!(failed.last_failure.unwrap().1.chars().count(), BackupState::TEXT_CHARS_MAX);
-        let done = state_after(&[nightly(7, 0), begin(1, 1, 10), finish(2, true)]);
+        assert_eq!(failed.last_error.unwrap().1.chars().count(), TEXT_CHARS_MAX);
+        let done = view_after(&[nightly(7, 0), begin(1, 1, 10), finish(2, true)]);
         let hours = [10, 26, 27, 500, 5].map(|hour| done.due_in_ms(hour * HOUR_MS).unwrap() / HOUR_MS);
         assert_eq!(hours, [17, 1, 0, 0, 0]);
     }
@@ -289,9 +202,9 @@ mod tests {
     /// A schedule that has never succeeded ages even if it is changed, and a backup from the future is not fresh.
     #[test]
     fn nothing_hides_a_missing_backup() {
-        assert_eq!(state_after(&[]).age_ms(HOUR_MS), None);
-        assert_eq!(state_after(&[nightly(7, 1), nightly(8, 5)]).age_ms(6 * HOUR_MS), Some(5 * HOUR_MS));
+        assert_eq!(view_after(&[]).age_ms(HOUR_MS), None);
+        assert_eq!(view_after(&[nightly(7, 1), nightly(8, 5)]).age_ms(6 * HOUR_MS), Some(5 * HOUR_MS));
         let ahead = BackupChange::Record(BackupRecord::new(100 * HOUR_MS, "/b"));
-        assert_eq!(state_after(&[ahead]).age_ms(HOUR_MS), Some(99 * HOUR_MS));
+        assert_eq!(view_after(&[ahead]).age_ms(HOUR_MS), Some(99 * HOUR_MS));
     }
 }

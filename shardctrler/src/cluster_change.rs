@@ -10,6 +10,8 @@
 use crate::automation_pause::AutomationPause;
 use crate::backups::BackupChange;
 use crate::balance_plan::BalancePlan;
+use crate::restore_points::RestorePointChange;
+use crate::schedule::{BackupSchedule, ScheduleKind};
 use bincode::de::Decoder;
 use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
@@ -91,7 +93,7 @@ pub enum ClusterChange {
     /// Records a verdict on the cluster's founding, unless that is confirmed; from level 5 on.
     JudgeFounding(crate::founding::FoundingVerdict),
     /// Changes the schedule of restore points, or records their progress; from level 5 on.
-    RestorePoints(crate::restore_points::RestorePointChange),
+    RestorePoints(RestorePointChange),
 }
 
 impl ClusterChange {
@@ -100,6 +102,13 @@ impl ClusterChange {
         let needed = match self {
             Self::ChangePauses { .. } => FormatLevel::GUARDED_RESTORES,
             Self::JudgeFounding(_) => FormatLevel::FOUNDING_VERDICTS,
+            Self::Backup(BackupChange::Schedule { schedule: Some(schedule), .. }) => {
+                schedule.needed_level(ScheduleKind::Backups).unwrap_or(FormatLevel::CLUSTER_SETTINGS)
+            }
+            Self::RestorePoints(RestorePointChange::Schedule { schedule: Some(schedule), .. }) => {
+                let needed = BackupSchedule::from(schedule.clone()).needed_level(ScheduleKind::RestorePoints);
+                needed.unwrap_or(FormatLevel::RESTORE_POINTS)
+            }
             Self::RestorePoints(_) => FormatLevel::RESTORE_POINTS,
             _ => FormatLevel::CLUSTER_SETTINGS,
         };

@@ -112,15 +112,16 @@ mod load;
 mod machine;
 mod membership;
 pub mod placement;
-mod point_retention;
 mod rebuild;
 mod restore_points;
+mod retention;
+mod schedule;
 mod seed;
 
 pub use api::{CONTROLLER_SERVICE, NodeBuildInfo, SPACE_USAGE_SERVICE, ShardMovePlan};
 pub use attributes::{AttributedMap, ClusterAttributes};
 pub use automation_pause::{AutomationPause, PauseReason};
-pub use backups::{BackupChange, BackupRecord, BackupRun, BackupSchedule, BackupState};
+pub use backups::{BackupChange, BackupRun, BackupState};
 pub use balance_plan::{BalancePlan, BalancerState};
 pub use balancer::{BalanceSummary, NodeBalance, ShardBalancer, balancing_obstacle, growth_obstacle};
 pub use cluster_change::{ClusterChange, ClusterCommand};
@@ -137,9 +138,10 @@ pub use machine::ControllerMachine;
 pub use membership::{
     MembershipStep, NodeIncarnationStatus, ReportedGroupMembership, has_quorum, next_membership_step,
 };
-pub use point_retention::PointRetention;
 pub use rebuild::{ClusterSurvey, NodeSurveyReport, RebuildPlan, ReplicaSurveyReport};
 pub use restore_points::{RecorderReport, RestorePointChange, RestorePointSchedule, RestorePointState};
+pub use retention::Retention;
+pub use schedule::{BackupRecord, BackupSchedule, ScheduleKind, ScheduleState, TEXT_CHARS_MAX};
 pub use seed::{
     SeedQueryError, fetch_attributed_map, fetch_cluster_map, fetch_extended_map, fetch_heartbeat_age,
     fetch_map_and_spaces, groups_without_other_leader, has_other_leader,

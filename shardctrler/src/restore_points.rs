@@ -1,15 +1,11 @@
-//! The schedule of restore points, the node that records them, and the last point.
+//! The stored state of the schedule of restore points. Others use it through [`ScheduleState`](crate::ScheduleState).
 //!
 //! This state changes every few seconds, so most changes leave the map's epoch alone. The copy that travels with the map has the
-//! current schedule; for the rest, nodes ask the controller's leader. The state holds no secret and is in no backup.
+//! current schedule; for the rest, nodes ask the controller's leader. The state holds no secret.
 
-use crate::backups::{BackupRecord, BackupState, truncated, validate_destination};
+use crate::schedule::{BackupRecord, BackupSchedule, ScheduleKind, truncated};
 use bincode::{Decode, Encode};
 use proto::{ControllerError, NodeId};
-use std::ops::RangeInclusive;
-
-/// A point is overdue after three intervals and this time, which leaves room for a takeover.
-const OVERDUE_MARGIN_MS: u64 = 300_000;
 
 /// What the controller knows of restore points. Times are in milliseconds since 1970.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -39,19 +35,13 @@ pub struct RestorePointState {
     pub command_interval_ms: Option<u64>,
 }
 
-/// Where and how often the nodes record restore points.
+/// A [`BackupSchedule`] of restore points, as it is stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-#[non_exhaustive]
 pub struct RestorePointSchedule {
-    /// An absolute path or an `s3://` address.
-    pub destination: String,
-    /// The time between two points.
-    pub interval_ms: u64,
-    /// A [`PointRetention`](crate::PointRetention); `None` for the folder's. The sender checks it, so that replicas of different builds
-    /// cannot disagree.
-    pub keep: Option<String>,
-    /// Whether the points leave out files, topics, logs and metrics.
-    pub without_files: bool,
+    pub(crate) destination: String,
+    pub(crate) interval_ms: u64,
+    pub(crate) keep: Option<String>,
+    pub(crate) without_files: bool,
 }
 
 /// What a node's recorder has done since it started. Sending it twice does no harm.
@@ -113,39 +103,21 @@ pub enum RestorePointChange {
     },
 }
 
-impl RestorePointSchedule {
-    /// From a second to a day.
-    pub const INTERVAL_MS: RangeInclusive<u64> = 1_000..=86_400_000;
+impl From<RestorePointSchedule> for BackupSchedule {
+    fn from(
+        RestorePointSchedule { destination, interval_ms, keep, without_files }: RestorePointSchedule,
+    ) -> Self {
+        Self { destination, interval_ms, offset_ms: 0, keep, without_files }
+    }
+}
 
-    /// Checks the fields' ranges.
-    ///
-    /// # Errors
-    /// A sentence for the operator.
-    pub fn validate(&self) -> Result<(), &'static str> {
-        validate_destination(&self.destination)?;
-        if !Self::INTERVAL_MS.contains(&self.interval_ms) {
-            Err("the interval must be between a second and a day")
-        } else if self.keep.as_ref().is_some_and(|rule| rule.chars().count() > BackupState::TEXT_CHARS_MAX) {
-            Err("the retention rule is too long")
-        } else {
-            Ok(())
-        }
+impl From<BackupSchedule> for RestorePointSchedule {
+    fn from(BackupSchedule { destination, interval_ms, keep, without_files, .. }: BackupSchedule) -> Self {
+        Self { destination, interval_ms, keep, without_files }
     }
 }
 
 impl RestorePointState {
-    /// The age of the last point, or else of the schedule. A time in the future counts as old, so that it hides no outage.
-    pub fn age_ms(&self, now_ms: u64) -> Option<u64> {
-        let scheduled = self.schedule.as_ref().map(|_| self.scheduled_since_ms);
-        Some(self.last_point.as_ref().map(|point| point.taken_ms).or(scheduled)?.abs_diff(now_ms))
-    }
-
-    /// The age at which a point is overdue; `None` if the cluster expects none.
-    pub fn age_limit_ms(&self) -> Option<u64> {
-        let interval_ms = self.schedule.as_ref().map(|it| it.interval_ms).or(self.command_interval_ms)?;
-        Some(interval_ms.saturating_mul(3).saturating_add(OVERDUE_MARGIN_MS))
-    }
-
     /// Whether the cluster has never had a schedule or a point.
     pub fn is_unused(&self) -> bool {
         *self == Self::default()
@@ -165,7 +137,9 @@ impl RestorePointState {
         let invalid = |why: &str| ControllerError::Invalid { why: why.to_owned() };
         match change {
             Schedule { schedule, now_ms } => {
-                schedule.iter().try_for_each(RestorePointSchedule::validate).map_err(invalid)?;
+                let validate =
+                    |it: RestorePointSchedule| BackupSchedule::from(it).validate(ScheduleKind::RestorePoints);
+                schedule.clone().map_or(Ok(()), validate).map_err(invalid)?;
                 self.set_schedule(schedule.as_ref(), *now_ms);
             }
             Claim { term, .. } | Report { term, .. } | Fail { term, .. }

@@ -24,11 +24,10 @@ use crate::cluster::connector::{AdminCall, Context};
 use crate::cluster::space_list::SpaceListFetcher;
 use crate::error::Error;
 use crate::format::draft::PartialBackupGuard;
-use crate::format::manifest::BackupManifest;
+use crate::format::manifest::{BackupManifest, StoredBackup};
 use crate::observer::Stage;
 use crate::report::BackupReport;
 use crate::retention::base::{BaseBackup, locate_base};
-use crate::retention::order::SortedBackupList;
 use crate::retention::rollback::check_not_rolled_back;
 use crate::retention::{DatedBackupsFolder, check_same_passphrase};
 use crate::store::path::BackupPath;
@@ -38,12 +37,12 @@ use cluster_copy::ClusterCopier;
 use collection_hold::{CollectionHold, CollectionHoldPurpose};
 use files::{ChunkSource, omit_files};
 use futures_util::future::LocalBoxFuture;
-use kvserver::service::BackupStatusJson;
+use kvserver::service::ScheduleStatusJson;
 use node_disk::NodeDisk;
 use pacing::BackupPacer;
 use raftstore::{SystemClock, WallClockSource};
 use serde_json::json;
-use shardctrler::BackupRecord;
+use shardctrler::{BackupRecord, Retention, ScheduleKind};
 use snapshot::write_snapshot;
 use std::cell::Cell;
 use std::path::PathBuf;
@@ -65,8 +64,8 @@ pub struct BackupOptions {
     pub since: Option<BaseBackupChoice>,
     /// Whether to create a subfolder that is named after the nodes' time.
     pub dated: bool,
-    /// How many dated backups [`prune_backups`] keeps; at least 1. It also limits the length of a chain.
-    pub keep: Option<u32>,
+    /// Which dated backups [`maintain_backups`] keeps. It also limits the length of a chain.
+    pub keep: Option<Retention>,
     /// Bytes per second, above 0; `None` gives way to clients.
     pub rate: Option<u64>,
     /// Whether to leave out buckets, files, topics, logs and metrics.
@@ -100,40 +99,41 @@ pub fn take_backup<'a>(
     Box::pin(write_backup(context, options))
 }
 
-/// Removes the dated backups that the `new` one displaces. Only [`Error::NewBackupDamaged`] concerns that one.
-pub async fn prune_backups(
+/// Removes the dated backups that the `new` one displaces, and verifies some of the others. Returns the damage in those.
+///
+/// # Errors
+/// Only [`Error::NewBackupDamaged`] concerns the new one.
+pub async fn maintain_backups(
     context: &Context,
     options: &BackupOptions,
     new: &BackupReport,
-) -> Result<(), Error> {
-    if options.keep.is_none() || !may_prune_backups(context).await? {
-        return Ok(());
+) -> Result<Vec<String>, Error> {
+    let Some(number) = new.manifest.number() else { return Ok(Vec::new()) };
+    let shelf = DatedBackupsFolder::new(&options.folder, options.keep.clone(), &*context.observer);
+    if options.keep.is_some() && may_prune_backups(context).await? {
+        shelf.prune_old_backups(&options.folder.with_address(&new.folder)).await?;
     }
-    let shelf = DatedBackupsFolder::new(&options.folder, options.keep, &*context.observer);
-    shelf.prune_old_backups(&options.folder.with_address(&new.folder)).await
+    shelf.scrub_older_backups(number).await
 }
 
-/// Records the `new` backup as the cluster's last good one, unless it lacks something. One without files does not stand in for
-/// scheduled backups with files.
-pub async fn record_good_backup(context: &Context, options: &BackupOptions, new: &BackupReport) {
-    if !new.manifest.is_complete() || new.manifest.lacks_signing_key() {
-        return;
-    }
-    let backup = BackupRecord::new(
-        new.manifest.taken_ms,
-        &options.folder.with_address(&new.folder).absolute_address(),
-    );
+/// The record of the `new` backup, unless it lacks something.
+pub fn good_backup_record(options: &BackupOptions, new: &BackupReport) -> Option<BackupRecord> {
+    let location = options.folder.with_address(&new.folder).absolute_address();
+    (new.manifest.is_complete() && !new.manifest.lacks_signing_key())
+        .then(|| BackupRecord::new(new.manifest.taken_ms, &location))
+}
+
+/// Records the cluster's last good `backup`. One without files does not stand in for scheduled backups with files.
+pub async fn record_good_backup(context: &Context, options: &BackupOptions, backup: &BackupRecord) {
     let admin = AdminClient::new(context, RECORD_TIMEOUT);
     let record = async {
-        if options.without_files {
-            let status =
-                admin.fetch_if_served::<BackupStatusJson>(AdminCall::get(BackupStatusJson::PATH)).await?;
-            if status.and_then(|status| status.schedule).is_some_and(|schedule| !schedule.without_files) {
-                return Ok(false);
-            }
+        if options.without_files
+            && admin.fetch_schedule(ScheduleKind::Backups).await?.is_some_and(|it| !it.without_files)
+        {
+            return Ok(false);
         }
         let body = json!({"taken_ms": backup.taken_ms, "location": backup.location});
-        admin.send_if_supported(&AdminCall::post(BackupStatusJson::PATH, body)).await
+        admin.send_if_supported(&AdminCall::post(ScheduleStatusJson::path(ScheduleKind::Backups), body)).await
     };
     if let Err(why) = record.await {
         context
@@ -200,17 +200,17 @@ async fn write_backup(context: &Context, options: &BackupOptions) -> Result<Back
         Some(draft) => (draft, None, named),
         None => {
             let now_ms = SystemClock.now_ms().saturating_add_signed(source.clock_offset_ms);
-            let shelf = DatedBackupsFolder::new(folder, options.keep, &*context.observer);
+            let shelf = DatedBackupsFolder::new(folder, options.keep.clone(), &*context.observer);
             let place = shelf.new_backup_path(now_ms)?;
             shelf.remove_abandoned_uploads()?;
-            let timeline = shelf.list_in_order(now_ms)?;
+            let timeline = shelf.list_in_order()?;
             check_same_passphrase(&timeline)?;
             let base = if is_since_last {
-                shelf.choose_base(&timeline, source.cluster_id.as_deref())
+                shelf.choose_base(&timeline, source.cluster_id.as_deref(), now_ms)
             } else {
                 named
             };
-            (PartialBackupGuard::new(place)?, Some(timeline), base)
+            (PartialBackupGuard::new(place)?, Some((shelf, timeline)), base)
         }
     };
     let place = draft.final_path().clone();
@@ -242,7 +242,7 @@ async fn write_backup_contents(
     options: &BackupOptions,
     (source, chunk_client): (SourceCluster, &ChunkClient),
     draft: PartialBackupGuard,
-    timeline: Option<SortedBackupList>,
+    timeline: Option<(DatedBackupsFolder<'_>, Vec<StoredBackup>)>,
     base: Option<BaseBackup>,
 ) -> Result<BackupManifest, Error> {
     let known = source.describe_cluster();
@@ -278,11 +278,13 @@ async fn write_backup_contents(
         highest_revision: copied.highest_revision(),
         shard_revisions: copied.shard_revisions(),
         without_files: Some(options.without_files),
-        position: timeline.as_ref().map(SortedBackupList::next_backup_position),
+        position: timeline
+            .as_ref()
+            .map(|(shelf, earlier)| shelf.next_position(earlier, copied.moment.taken_ms)),
         ..known
     };
-    if let Some(timeline) = &timeline {
-        check_not_rolled_back(&known, timeline.newest_first().map(|ranked| &ranked.backup))?;
+    if let Some((_, earlier)) = &timeline {
+        check_not_rolled_back(&known, earlier.iter().rev())?;
     }
     write_snapshot((copied, ChunkSource::Cluster(chunk_client)), known, draft, base, pace, &*context.observer)
         .await

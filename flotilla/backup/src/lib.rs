@@ -41,7 +41,9 @@ mod store;
 
 pub use automation::{AutomationReport, TakeOverReport, end_pauses, list_automations, take_over_cluster};
 pub use backup::node_disk::{NodeDisk, node_free_bytes_min};
-pub use backup::{BackupOptions, BaseBackupChoice, prune_backups, record_good_backup, take_backup};
+pub use backup::{
+    BackupOptions, BaseBackupChoice, good_backup_record, maintain_backups, record_good_backup, take_backup,
+};
 pub use check::{BackupCheckReport, check_backup};
 pub use cluster::connector::{AdminCall, AdminOptions, AdminReply, Connector, Context};
 pub use datasets::backup_view::BackupView;
@@ -55,7 +57,7 @@ pub use format::manifest::{BackupManifest, BaseBackupRef};
 pub use give_up::{GIVEN_UP_PATH, GiveUpOptions, RepairedGroups, give_up_groups};
 pub use inspect::{compare_backups, find_item, list_datasets, summarize_datasets};
 pub use kinds::find_space_id;
-pub use listing::{ListedBackup, describe_backup, list_backups};
+pub use listing::{describe_backup, list_backups};
 pub use observer::{Observer, Progress, Question, Stage};
 pub use offline::{OfflineOptions, open_stopped_cluster};
 pub use points::folder::read_folder_retention;
@@ -74,7 +76,6 @@ pub use restore::{
     fetch_scheduled_destination, preview_restore, restore_only_signing_key,
 };
 pub use retention::removal::delete_backup;
-pub use shardctrler::PointRetention;
 pub use store::address::{bucket_name, resolve_address};
 pub use store::encryption::{PASSPHRASE_FILE_VARIABLE, PASSPHRASE_VARIABLE};
 pub use store::path::BackupPath;

@@ -5,35 +5,11 @@ use crate::format::manifest::StoredBackup;
 use crate::observer::Observer;
 use crate::report::BackupReport;
 use crate::retention::DatedBackupsFolder;
-use crate::retention::order::SortedBackupList;
 use crate::store::path::{BackupPath, MANIFEST};
 use crate::store::point_name::group_generations;
 use common::sort::SortIndirect;
 use proto::ClusterId;
-use raftstore::{SystemClock, WallClockSource};
 use std::io::ErrorKind;
-
-/// A dated backup.
-#[derive(Debug)]
-pub struct ListedBackup {
-    /// Its folder and manifest.
-    pub backup: BackupReport,
-    /// It has no number, and a wrong clock hides when it was taken.
-    pub is_order_unknown: bool,
-}
-
-/// The dated and scheduled backups in `folder`, each cluster's newest last. Those whose place is unknown come first.
-pub fn list_backups(folder: &BackupPath, observer: &dyn Observer) -> Result<Vec<ListedBackup>, Error> {
-    let timelines = list_timelines(folder, observer)?;
-    let ranked = timelines.iter().flat_map(|it| it.newest_first().rev());
-    let mut backups =
-        Vec::from_iter(ranked.map(|it| ListedBackup {
-            backup: it.backup.clone().into(),
-            is_order_unknown: it.is_order_unknown,
-        }));
-    backups.sort_indirect_by_key(|listed| !listed.is_order_unknown);
-    Ok(backups)
-}
 
 /// The backup in `folder`, or [`Error::Missing`].
 pub fn describe_backup(folder: &BackupPath) -> Result<BackupReport, Error> {
@@ -53,13 +29,13 @@ pub(crate) fn with_cluster_folders(folder: &BackupPath) -> Result<Vec<BackupPath
     Ok([folder.clone()].into_iter().chain(names.iter().rev().map(|name| folder.join(name))).collect())
 }
 
-/// The dated backups of `folder` and of its clusters' subfolders; the latest in use last.
-fn list_timelines(folder: &BackupPath, observer: &dyn Observer) -> Result<Vec<SortedBackupList>, Error> {
+/// The dated backups of `folder` and of its clusters' subfolders, each one's newest last.
+pub fn list_backups(folder: &BackupPath, observer: &dyn Observer) -> Result<Vec<BackupReport>, Error> {
     let (mut timelines, mut points) = (Vec::new(), 0);
     for path in with_cluster_folders(folder)? {
         let dated = DatedBackupsFolder::new(path, None, observer);
         points += group_generations(&dated.list_entry_names()?).len();
-        timelines.push(dated.list_in_order(SystemClock.now_ms())?);
+        timelines.push(dated.list_in_order()?);
     }
     if points > 0 {
         let folder = folder.display();
@@ -67,6 +43,6 @@ fn list_timelines(folder: &BackupPath, observer: &dyn Observer) -> Result<Vec<So
             "{points} restore points are not shown: run `flotilla restore-point list {folder}`"
         ));
     }
-    timelines.sort_indirect_by_key(|it| it.newest().map(|backup| backup.manifest.taken_ms));
-    Ok(timelines)
+    timelines.sort_indirect_by_key(|it| it.last().map(|backup| backup.manifest.taken_ms));
+    Ok(timelines.into_iter().flatten().map(Into::into).collect())
 }

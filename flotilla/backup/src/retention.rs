@@ -1,25 +1,33 @@
 //! A folder of dated backups: naming, choice of the next base, and retention.
+//!
+//! Each backup gets the number after the highest in its folder, so no clock decides the order. Those of levels 1 and 2 have none.
+//! They come first, and take the place of no other.
 
 pub(crate) mod base;
 mod chain_verifier;
-pub(crate) mod order;
+pub(crate) mod history;
 pub(crate) mod removal;
 pub(crate) mod rollback;
 
 use crate::error::Error;
-use crate::format::manifest::{BackupManifest, CHAIN_MAX, StoredBackup};
+use crate::format::checksums::FileProblem;
+use crate::format::manifest::{BackupOrderPosition, CHAIN_MAX, StoredBackup};
 use crate::observer::Observer;
+use crate::observer::{Stage, report_liveness};
 use crate::store::path::{BackupPath, MANIFEST};
-use crate::store::point_name::PointName;
+use crate::store::point_name::{PointName, parse_time_in_name};
 use crate::store::s3::S3Folder;
 use base::{BaseBackup, warn_full_backup};
 use chain_verifier::{ChainVerifier, VerificationDepth};
 use common::btree::CollectBTree;
 use common::path::parent_folder;
+use common::sort::SortIndirect;
+use common::units::to_millis;
+use history::{HistoryEntry, judge_history};
 use jiff::Timestamp;
-use order::{RankedBackup, SortedBackupList, is_dated_name};
 use removal::{REMOVED, is_absent, remove_if};
 use rollback::{pin_name, revision_ahead};
+use shardctrler::Retention;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
@@ -28,8 +36,8 @@ use std::path::Path;
 /// Some file systems forbid colons in names.
 const NAME: &str = "%Y-%m-%dT%H-%M-%SZ";
 
-/// Maximum chain length without `--keep`.
-const CHAIN_DEFAULT: u32 = 30;
+/// The longest chain, unless `--keep` is a count.
+const CHAIN_DEFAULT: u64 = 30;
 
 /// Formats a time in UTC.
 pub(crate) fn format_utc(ms: u64, format: &str) -> Result<String, Error> {
@@ -42,11 +50,15 @@ pub(crate) fn format_utc(ms: u64, format: &str) -> Result<String, Error> {
 pub(crate) struct DatedBackupsFolder<'a> {
     observer: &'a dyn Observer,
     folder: BackupPath,
-    keep: Option<u32>,
+    keep: Option<Retention>,
 }
 
 impl<'a> DatedBackupsFolder<'a> {
-    pub(crate) fn new(folder: impl Into<BackupPath>, keep: Option<u32>, observer: &'a dyn Observer) -> Self {
+    pub(crate) fn new(
+        folder: impl Into<BackupPath>,
+        keep: Option<Retention>,
+        observer: &'a dyn Observer,
+    ) -> Self {
         Self { observer, folder: folder.into(), keep }
     }
 
@@ -84,20 +96,21 @@ impl<'a> DatedBackupsFolder<'a> {
         folder.s3_folder().filter(|_| folder.join(MANIFEST).read_plain_file().is_err_and(is_missing))
     }
 
-    /// The dated backups that can be read, in the order in which they were taken.
-    pub(crate) fn list_in_order(&self, now_ms: u64) -> Result<SortedBackupList, Error> {
+    /// The dated backups that can be read, the oldest first.
+    pub(crate) fn list_in_order(&self) -> Result<Vec<StoredBackup>, Error> {
         let names = self.list_entry_names()?;
         let dated = names
             .iter()
             .filter(|name| is_dated_name(name) && self.s3_folder_without_manifest(name).is_none());
-        let backups = Vec::from_iter(dated.filter_map(|name| self.open_backup(name)));
+        let mut backups = Vec::from_iter(dated.filter_map(|name| self.open_backup(name)));
         // An outage of the store must not pass for a shorter list.
         self.folder
             .bucket
             .iter()
             .try_for_each(|bucket| bucket.check_not_aborted())
             .map_err(|error| self.io_failure(&error))?;
-        Ok(SortedBackupList::new(&backups, &format_utc(now_ms, NAME)?))
+        sort_by_number(&mut backups);
+        Ok(backups)
     }
 
     /// The folder's entries, by name in descending order.
@@ -107,15 +120,42 @@ impl<'a> DatedBackupsFolder<'a> {
         Ok(names)
     }
 
-    /// The base for the next backup of the cluster `cluster_id`; `None` for a full backup.
+    /// The place of a backup that follows the `earlier` ones at `taken_ms`.
+    pub(crate) fn next_position(&self, earlier: &[StoredBackup], taken_ms: u64) -> BackupOrderPosition {
+        let recorded_ms = earlier.last().map_or(taken_ms, |last| {
+            let (last_ms, tiers) =
+                (last.manifest.taken_ms.min(taken_ms), self.keep.as_ref().filter(|it| it.count().is_none()));
+            let gap_ms = tiers
+                .map_or(taken_ms - last_ms, |it| it.counted_gap_ms(last_ms, taken_ms, it.longest_period()));
+            describe_entry(last).recorded_ms.saturating_add(gap_ms)
+        });
+        let number = earlier.last().and_then(StoredBackup::number).unwrap_or(0).saturating_add(1);
+        BackupOrderPosition { number, recorded_ms: Some(recorded_ms) }
+    }
+
+    /// The base for a backup of the cluster `cluster_id` at `now_ms`; `None` for a full one. Dated backups are never rewritten, so it
+    /// is the latest that the rule keeps for as long as the new one.
     pub(crate) fn choose_base(
         &self,
-        timeline: &SortedBackupList,
+        earlier: &[StoredBackup],
         cluster_id: Option<&str>,
+        now_ms: u64,
     ) -> Option<BaseBackup> {
-        let most = CHAIN_MAX.min(self.keep.unwrap_or(CHAIN_DEFAULT) as usize);
-        match timeline
-            .newest()
+        let (mut base, mut most) = (earlier.last()?, CHAIN_DEFAULT);
+        if let Some(rule) = &self.keep {
+            let mut entries = Vec::from_iter(earlier.iter().map(describe_entry));
+            entries.push(HistoryEntry {
+                recorded_ms: self.next_position(earlier, now_ms).recorded_ms?,
+                ..describe_entry(base)
+            });
+            let mut verdicts = judge_history(&entries, rule);
+            let tier = verdicts.pop()?.tier;
+            base = &earlier[verdicts.iter().rposition(|it| it.tier >= tier)?];
+            let periods = rule.age_max().checked_div(to_millis(rule.longest_period()));
+            most = rule.count().map_or(most.min(periods.unwrap_or(most)), u64::from);
+        }
+        let most = CHAIN_MAX.min(most as usize);
+        match Some(base)
             .filter(|it| !it.manifest.is_of_other_cluster(cluster_id))?
             .clone()
             .lock_with_ancestors()
@@ -132,7 +172,7 @@ impl<'a> DatedBackupsFolder<'a> {
     /// Removes the dated backups that the one just `made` displaces, after it has verified those that stay in their place.
     /// Pinned backups and those of other clusters stay.
     pub(crate) async fn prune_old_backups(&self, made: &BackupPath) -> Result<(), Error> {
-        let Some(keep) = self.keep else { return Ok(()) };
+        let Some(rule) = &self.keep else { return Ok(()) };
         let names = self.list_entry_names()?;
         let is_removed = |name: &&String| {
             name.strip_prefix('.').and_then(|name| name.strip_suffix(REMOVED)).is_some_and(is_dated_name)
@@ -144,14 +184,14 @@ impl<'a> DatedBackupsFolder<'a> {
         }
         let made =
             StoredBackup::open_backup(made).map_err(|_| Error::NewBackupDamaged(made.address.clone()))?;
-        // `timeline` has already warned of those that cannot be read.
+        // `list_in_order` has already warned of those that cannot be read.
         let (inaccessible, others): (Vec<&String>, Vec<_>) = names
             .iter()
             .filter(|name| !name.starts_with('.') && PointName::parse(name).is_none())
             .partition(|name| self.is_inaccessible(name));
         let readable =
             others.iter().filter_map(|name| StoredBackup::open_backup(self.folder.join(name)).ok());
-        let (dated, mut staying): (Vec<_>, Vec<_>) = readable.partition(|backup| {
+        let (mut dated, mut staying): (Vec<_>, Vec<_>) = readable.partition(|backup| {
             is_dated_name(&backup.folder_name())
                 && !backup.manifest.is_of_other_cluster(made.manifest.cluster_id.as_deref())
         });
@@ -166,8 +206,9 @@ impl<'a> DatedBackupsFolder<'a> {
         for name in inaccessible {
             staying.extend(dated.iter().find(|backup| backup.folder_name() < *name).cloned());
         }
-        let timeline = SortedBackupList::new(&dated, &made.folder_name());
-        let select = |depth| select_displaced(&made, &timeline, &staying, keep, depth, self.observer);
+        dated.retain(|backup| backup.folder != made.folder);
+        sort_by_number(&mut dated);
+        let select = |depth| select_displaced(&made, &dated, &staying, rule, depth, self.observer);
         // Chains go whole, so most runs remove nothing and need not read anything.
         if select(VerificationDepth::FileNames).await?.is_empty() {
             return Ok(());
@@ -179,6 +220,34 @@ impl<'a> DatedBackupsFolder<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Verifies one or two of the backups before `made`, so that all get their turn. Returns the damage that it finds.
+    pub(crate) async fn scrub_older_backups(&self, made: u64) -> Result<Vec<String>, Error> {
+        let (backups, mut damage) = (self.list_in_order()?, Vec::new());
+        let (turns, progress) = (
+            (backups.len().next_power_of_two() as u64 / 2).max(1),
+            self.observer.begin_stage(Stage::VerifyFiles),
+        );
+        for (index, backup) in (0..).zip(backups) {
+            let number = backup.number().unwrap_or(index);
+            // Another command may just have removed it.
+            if number < made
+                && number % turns == made % turns
+                && let Ok(backup) = backup.lock_shared()
+            {
+                match report_liveness(&*progress, backup.verify_all_files()).await {
+                    Ok(()) => {}
+                    Err(FileProblem::Damaged(why)) => {
+                        damage.push(format!("an earlier backup is damaged: {why}"))
+                    }
+                    Err(FileProblem::Unreadable(why)) => {
+                        self.observer.warn(&format!("cannot verify an earlier backup: {why}"))
+                    }
+                }
+            }
+        }
+        Ok(damage)
     }
 
     /// Whether the store refuses or fails to return a dated backup's manifest.
@@ -198,13 +267,12 @@ impl<'a> DatedBackupsFolder<'a> {
     }
 }
 
-/// The backups of `timeline` that may go, the newest first. These stay, with all that they build on: the `protected` ones, the latest
-/// `keep` that are intact, and the latest that has the files, trees or values which `made` lacks.
+/// Those of the `earlier` backups that may go, the newest first. The `protected` ones stay, and all that a staying one builds on.
 async fn select_displaced<'a>(
     made: &StoredBackup,
-    timeline: &'a SortedBackupList,
+    earlier: &'a [StoredBackup],
     protected: &[StoredBackup],
-    keep: u32,
+    rule: &Retention,
     depth: VerificationDepth,
     observer: &dyn Observer,
 ) -> Result<Vec<&'a StoredBackup>, Error> {
@@ -212,33 +280,53 @@ async fn select_displaced<'a>(
     if !verifier.is_intact(made).await {
         return Err(Error::NewBackupDamaged(made.folder.address.clone()));
     }
-    let (mut staying, mut old, mut left) = (protected.to_vec(), Vec::new(), keep - 1);
-    for RankedBackup { backup, is_order_unknown, .. } in timeline.newest_first() {
-        let may_go = may_displace(made, backup);
-        if may_go && left == 0 {
-            old.push(backup);
-            continue;
-        }
-        // A backup that cannot be restored, or is of unknown age, does not count towards `--keep`.
-        // Nor does a partial one among complete ones.
+    let mut entries = Vec::from_iter(earlier.iter().map(|backup| {
         let is_alike = backup.manifest.is_partial() == made.manifest.is_partial();
-        left -= u32::from(may_go && is_alike && !is_order_unknown && verifier.is_intact(backup).await);
-        staying.push(backup.clone());
-    }
-    let criteria: [fn(&BackupManifest) -> bool; 2] =
-        [BackupManifest::has_whole_files, |it| it.describe_missing_keys().is_none()];
-    for is_whole in criteria.into_iter().filter(|is_whole| !is_whole(&made.manifest)) {
-        for RankedBackup { backup, .. } in timeline.newest_first() {
-            if is_whole(&backup.manifest) && verifier.is_intact(backup).await {
+        let counts = is_alike && backup.number().is_some() && may_displace(made, backup);
+        HistoryEntry { counts, ..describe_entry(backup) }
+    }));
+    entries.push(describe_entry(made));
+    // Only those that stay are read. Each that proves to be broken may leave its place to another.
+    let (mut old, mut staying) = 'judged: loop {
+        let (mut old, mut staying) = (Vec::new(), protected.to_vec());
+        for (index, verdict) in judge_history(&entries, rule)[..earlier.len()].iter().enumerate().rev() {
+            let (backup, entry) = (&earlier[index], &mut entries[index]);
+            if (verdict.is_expired || verdict.is_thinned)
+                && !verdict.is_irreplaceable
+                && may_displace(made, backup)
+            {
+                old.push(backup);
+            } else if entry.is_intact
+                && (entry.counts || verdict.is_irreplaceable)
+                && !verifier.is_intact(backup).await
+            {
+                (entry.is_intact, entry.counts) = (false, false);
+                continue 'judged;
+            } else {
                 staying.push(backup.clone());
-                break;
             }
         }
-    }
+        break (old, staying);
+    };
+    staying.push(made.clone());
     let chains = staying.into_iter().flat_map(|backup| backup.available_chain().0);
     let needed: BTreeSet<String> = chains.map(|backup| backup.manifest.id).collect_set();
     old.retain(|backup| !needed.contains(&backup.manifest.id));
     Ok(old)
+}
+
+/// As if it were intact.
+fn describe_entry(StoredBackup { manifest, .. }: &StoredBackup) -> HistoryEntry {
+    let recorded_ms = manifest.position.and_then(|it| it.recorded_ms).unwrap_or(manifest.taken_ms);
+    HistoryEntry { recorded_ms, coverage: manifest.into(), is_intact: true, counts: true }
+}
+
+fn sort_by_number(backups: &mut [StoredBackup]) {
+    backups.sort_indirect_by_key(|backup| (backup.number(), backup.folder_name()));
+}
+
+fn is_dated_name(name: &str) -> bool {
+    name.len() == "2026-12-21T03-00-00Z".len() && parse_time_in_name(name).is_some()
 }
 
 fn may_displace(made: &StoredBackup, backup: &StoredBackup) -> bool {
@@ -248,14 +336,15 @@ fn may_displace(made: &StoredBackup, backup: &StoredBackup) -> bool {
     let lacking = backup.manifest.missing_shard_set();
     let is_covered = made.manifest.missing_shard_set().iter().all(|shard| lacking.contains(shard));
     let has_later_writes = revision_ahead(&backup.manifest, &made.manifest).is_some();
-    backup.folder != made.folder && !is_concurrent && is_covered && !has_later_writes
+    !is_concurrent && is_covered && !has_later_writes
 }
 
 /// Fails unless the passphrase is that of the latest encrypted backup. Otherwise one machine that lacks it would write plaintext,
 /// and one that has a mistyped one would replace all backups with some that nobody can read.
-pub(crate) fn check_same_passphrase(timeline: &SortedBackupList) -> Result<(), Error> {
-    let mut backups = timeline.newest_first().map(|ranked| &ranked.backup);
-    let Some(latest) = backups.find(|it| it.manifest.encryption.is_some() && it.has_intact_manifest()) else {
+pub(crate) fn check_same_passphrase(earlier: &[StoredBackup]) -> Result<(), Error> {
+    let Some(latest) =
+        earlier.iter().rfind(|it| it.manifest.encryption.is_some() && it.has_intact_manifest())
+    else {
         return Ok(());
     };
     latest

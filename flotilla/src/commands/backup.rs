@@ -1,6 +1,7 @@
 //! `flotilla backup`: a consistent point-in-time copy of a running cluster.
 
 mod listing;
+pub(super) mod parent;
 pub(super) mod schedule;
 pub(crate) mod storage;
 pub(super) mod summary;
@@ -9,21 +10,24 @@ use crate::commands::admin::connector::command_context;
 use crate::commands::backup_error::into_failure;
 use crate::commands::interruption::{interruptible, run_until_signal};
 use crate::commands::observer::TerminalObserver;
+use crate::server::backup_runner::{DAMAGED_EXIT_CODE, RunnerMessage};
 use clap::{Args, Subcommand};
 use flotilla_backup::{
-    BackupOptions, BackupPath, BaseBackupChoice, NodeDisk, check_backup, delete_backup, prune_backups,
-    record_good_backup, take_backup,
+    BackupOptions, BackupPath, BaseBackupChoice, NodeDisk, check_backup, delete_backup, good_backup_record,
+    maintain_backups, record_good_backup, take_backup,
 };
+use parent::{ParentObserver, send_to_parent, terminate_with_parent};
 use rustix::process::{getpriority_process, setpriority_process};
 use serde_json::json;
 use service_cli::arguments::{parse_bytes, parse_timeout, parse_wait};
 use service_cli::output::OutputFormat;
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::{Failure, NodesFlag};
+use shardctrler::{BackupRecord, Retention};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use storage::StorageArgs;
-use summary::{print_check, print_summary, summarize_backup};
+use summary::{describe_gaps, print_check, print_summary, summarize_backup};
 
 /// The command's `nice` value. Not higher, because writes wait while it copies the last changes.
 const NICENESS: i32 = 10;
@@ -54,7 +58,7 @@ Exit codes:
   0  done
   1  failed, or `check` has found that the backup does not restore
   2  the command line is wrong
-  3  the backup restores, but lacks what is named: shards, trees, values, chunks or the signing key
+  3  the backup restores, but lacks what is named: shards, trees, values, chunks or the signing key; or an earlier dated one is damaged
   129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it";
 
 const DELETE_HELP: &str =
@@ -86,9 +90,9 @@ struct BackupArgs {
     /// Create a subfolder named after the nodes' time, such as 2026-12-21T03-00-00Z
     #[arg(long)]
     dated: bool,
-    /// Keep only this many dated backups, once the new one is complete
-    #[arg(long, value_name = "COUNT", requires = "dated", value_parser = clap::value_parser!(u32).range(1..))]
-    keep: Option<u32>,
+    /// Which dated backups stay, once the new one is complete: a count, or tiers such as 1d:7d,7d:90d
+    #[arg(long, value_name = "RULE", requires = "dated")]
+    keep: Option<Retention>,
     /// Limit in bytes per second for copying from the nodes and for writing the folder [default: none on an idle cluster;
     /// on a busy one the command gives way to clients]
     #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
@@ -186,7 +190,7 @@ impl NodeDiskArgs {
 
 impl BackupArgs {
     fn to_options(&self, folder: BackupPath) -> BackupOptions {
-        let Self { dated, keep, rate, without_files, allow_partial, tree_timeout, timeout, .. } = *self;
+        let Self { dated, rate, without_files, allow_partial, tree_timeout, timeout, .. } = *self;
         let since = self.since.clone().map(|since| {
             if since.as_os_str() == "last" {
                 BaseBackupChoice::Latest
@@ -199,7 +203,7 @@ impl BackupArgs {
             folder,
             since,
             dated,
-            keep,
+            keep: self.keep.clone(),
             rate,
             without_files,
             allow_partial,
@@ -253,27 +257,44 @@ pub(crate) async fn run(args: BackupCommandArgs) -> Result<(), Failure> {
 }
 
 async fn run_backup_command(args: &BackupArgs, folder: &Path) -> Result<(), Failure> {
-    if args.scheduled {
-        schedule::terminate_with_parent()?;
-    }
+    let context = if args.scheduled {
+        terminate_with_parent()?;
+        command_context(&args.nodes, ParentObserver { is_quiet: false })
+    } else {
+        command_context(&args.nodes, TerminalObserver::default())
+    };
     // Before signals are caught: the passphrase may come from a pipe or a terminal.
     let options = args.to_options(args.storage.resolve(folder)?);
-    let context = command_context(&args.nodes, TerminalObserver::default());
     options.node_disk.check_destination(&options.folder, &*context.observer).map_err(into_failure)?;
     let mut signals = ShutdownSignalReceiver::install_handlers()?;
     let options = BackupOptions { folder: interruptible(options.folder)?, ..options };
     let backup = run_until_signal(&mut signals, take_backup(&context, &options), NOTHING_WRITTEN).await?;
-    let pruning = Box::pin(async { Ok(prune_backups(&context, &options, &backup).await) });
+    let pruning = Box::pin(async { Ok(maintain_backups(&context, &options, &backup).await) });
     // The new backup is reported even if the old ones cannot be removed.
     let pruned = match run_until_signal(&mut signals, pruning, ", old backups stay").await {
         Ok(Err(error @ flotilla_backup::Error::NewBackupDamaged(_))) => return Err(into_failure(error)),
         pruned => pruned.and_then(|pruned| pruned.map_err(into_failure)),
     };
-    if !args.scheduled {
-        record_good_backup(&context, &options, &backup).await;
-    }
-    let (text, made) = summarize_backup(&backup.manifest, &backup.folder);
-    match (print_summary(args.output, text, made, &backup.manifest), pruned) {
+    let pruned = pruned.and_then(|damage| match damage.is_empty() {
+        true => Ok(()),
+        false => Err(Failure::Exit(DAMAGED_EXIT_CODE, damage.join("\n"))),
+    });
+    let good = good_backup_record(&options, &backup);
+    let printed = if args.scheduled {
+        let gaps = describe_gaps(&backup.manifest);
+        send_to_parent(&match good {
+            Some(BackupRecord { taken_ms, location, .. }) => RunnerMessage::Point { taken_ms, location },
+            None => RunnerMessage::Damage(gaps.clone().unwrap_or_default()),
+        });
+        gaps.map_or(Ok(()), |gaps| Err(Failure::Exit(DAMAGED_EXIT_CODE, gaps)))
+    } else {
+        if let Some(good) = &good {
+            record_good_backup(&context, &options, good).await;
+        }
+        let (text, made) = summarize_backup(&backup.manifest, &backup.folder);
+        print_summary(args.output, text, made, &backup.manifest)
+    };
+    match (printed, pruned) {
         (Err(Failure::Exit(code, damage)), Err(why)) => Err(Failure::Exit(code, format!("{damage}\n{why}"))),
         (printed, pruned) => pruned.and(printed),
     }

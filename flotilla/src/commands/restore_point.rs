@@ -1,6 +1,5 @@
 //! `flotilla restore-point`: backups that follow each other within a minute, and hold only the changes.
 
-mod arguments;
 mod listing;
 mod preview;
 mod record;

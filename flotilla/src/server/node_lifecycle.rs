@@ -2,7 +2,7 @@
 
 use crate::descriptors::FdLimitedNetwork;
 use crate::logging::lost_stderr_lines;
-use crate::server::backup_runner::{BackupLauncher, BackupRunner};
+use crate::server::backup_runner::{BackupLauncher, follow_schedules};
 use crate::server::peer_check::PeerProber;
 use crate::server::readiness::{ReadinessProbeState, StartupWaitTimers};
 use crate::server::services::{self, ChunkStorageCell, ServiceStartupContext};
@@ -269,12 +269,11 @@ pub(crate) async fn run_until_stopped(
     deadline: Duration,
 ) -> Result<(), Failure> {
     let id = node.node();
-    let backups = BackupRunner { id, node: node.api(), launcher: &node.backups };
     let failure = tokio::select! {
         failure = node.failure() => Some(failure),
         never = start_services_when_ready(&node) => match never {},
         never = unready_report::log_unreadiness_loop(&node, &node.readiness, &node.peer_check, &node.tls) => match never {},
-        never = backups.follow_schedules() => match never {},
+        never = follow_schedules(id, node.api(), &node.backups) => match never {},
         // A dropped sender also means stop.
         _ = stop.wait_for(|stop| *stop) => None,
     };

@@ -7,6 +7,7 @@
 //! Keys are read from the raw request target, because they are arbitrary bytes that the router must not decode or normalise.
 
 mod backup;
+mod backup_reports;
 mod backup_schedule;
 mod batch;
 mod cluster;
@@ -40,7 +41,6 @@ mod prefix_deletion;
 mod rate_limits;
 mod replicas;
 mod restore;
-mod restore_points;
 mod sequences;
 mod shards;
 mod spaces;
@@ -86,7 +86,7 @@ pub(crate) fn routes() -> Vec<Route> {
         placement::routes(),
         backup::routes(),
         backup_schedule::routes(),
-        restore_points::routes(),
+        backup_reports::routes(),
         identity::routes(),
         founding::routes(),
         restore::routes(),

@@ -43,11 +43,10 @@ pub use in_process::send_from_service;
 pub use own_space::create_own_space;
 pub use partial_scan::PartialScan;
 pub use read_barrier::ReadAfterWriteBarrier;
-pub use service::backup_status::write_backup_metrics;
 pub use service::receipts::{
     IdempotentRequest, ReceiptApi, ReceiptCall, RetryKey, named_stamp, reply_not_kept_error,
 };
-pub use service::restore_point_status::write_restore_point_metrics;
+pub use service::schedule_status::write_schedule_metrics;
 pub use service::topology::topology_for_clients;
 pub use service::watch::wait_for_changes;
 pub use tokens::{

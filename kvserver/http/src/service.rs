@@ -4,7 +4,6 @@
 //! node's place and the services can send the same value directly.
 
 mod backup;
-pub(crate) mod backup_status;
 mod batch;
 mod controller_rebuild;
 mod founding;
@@ -15,7 +14,7 @@ mod leadership;
 mod metrics;
 mod per_operation;
 pub(crate) mod receipts;
-pub(crate) mod restore_point_status;
+pub(crate) mod schedule_status;
 mod shard_list;
 mod spaces;
 mod tokens;
@@ -29,7 +28,6 @@ pub(crate) mod watch;
 pub use backup::{
     BACKUP_PIECE_BYTES_MAX, BackupOperation, HOLD_MS_MAX, ReplicaBackupReply, ReplicaBackupRequest,
 };
-pub use backup_status::{BackupScheduleJson, BackupStatusJson};
 pub use batch::BatchWithDeadline;
 pub use cluster_health::map::*;
 pub use cluster_health::status::*;
@@ -48,7 +46,7 @@ pub use proto::request::{
 };
 pub use receipts::ReceiptStore;
 pub(crate) use receipts::{IdempotentRequest, ReceiptApi, ReceiptCall, RetryKey, reply_not_kept_error};
-pub use restore_point_status::{RestorePointScheduleJson, RestorePointStatusJson};
+pub use schedule_status::{BackupScheduleJson, RetentionJson, ScheduleStatusJson};
 pub use shard_list::{NodeShareJson, ShardListJson, ShardLoadJson};
 pub use spaces::{AccessJson, NewSpaceJson, SpaceChangeJson, SpaceJson, SpacesJson};
 pub use tokens::{
@@ -72,7 +70,9 @@ use proto::{
     ClusterMap, Code, Consistency, ControllerChange, ControllerReply, Epoch, Error, FormatLevel, GroupId,
     Limits, LostValuePage, LostValueQuery, NodeId, ShardMap,
 };
-use shardctrler::{ClusterAttributes, ClusterChange, ExecuteError, RestorePointState, ShardMovePlan};
+use shardctrler::{
+    ClusterAttributes, ClusterChange, ExecuteError, ScheduleKind, ScheduleState, ShardMovePlan,
+};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::watch::Receiver;
@@ -211,17 +211,18 @@ pub trait NodeApi: Send + Sync + 'static {
         false
     }
 
-    /// The state of restore points, as far as this node knows.
-    fn known_restore_points(&self) -> RestorePointState {
-        self.attributes().restore_points.clone()
+    /// The state of a schedule, as far as this node knows.
+    fn known_schedule_state(&self, kind: ScheduleKind) -> ScheduleState {
+        self.attributes().schedule_state(kind)
     }
 
-    /// The current state of restore points, from the controller's leader.
-    fn fetch_restore_points(
+    /// The same, with what changes within an epoch fresh from the controller's leader.
+    fn fetch_schedule_state(
         &self,
+        kind: ScheduleKind,
         _deadline: Instant,
-    ) -> BoxFuture<'_, Result<RestorePointState, ExecuteError>> {
-        Box::pin(std::future::ready(Ok(self.known_restore_points())))
+    ) -> BoxFuture<'_, Result<ScheduleState, ExecuteError>> {
+        Box::pin(std::future::ready(Ok(self.known_schedule_state(kind))))
     }
 
     /// Completes when the [attributes](Self::attributes) have changed since this call.

@@ -38,8 +38,8 @@ use proto::{
 };
 use raftstore::{DiskSpaceMeasurement, Host, RaftMemberAddresses};
 use shardctrler::{
-    ClusterAttributes, ClusterChange, ControllerHandle, DiskConflict, ExecuteError, RestorePointState,
-    ShardMovePlan,
+    ClusterAttributes, ClusterChange, ControllerHandle, DiskConflict, ExecuteError, ScheduleKind,
+    ScheduleState, ShardMovePlan,
 };
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -319,15 +319,16 @@ impl NodeApi for NodeService {
         self.router.authenticator.corrected_time_ms(self.router.host.clock_ms())
     }
 
-    fn known_restore_points(&self) -> RestorePointState {
-        self.controller.known_restore_points()
+    fn known_schedule_state(&self, kind: ScheduleKind) -> ScheduleState {
+        self.controller.known_schedule_state(kind)
     }
 
-    fn fetch_restore_points(
+    fn fetch_schedule_state(
         &self,
+        kind: ScheduleKind,
         deadline: Instant,
-    ) -> BoxFuture<'_, Result<RestorePointState, ExecuteError>> {
-        self.controller.fetch_restore_points(time_left(deadline)).boxed()
+    ) -> BoxFuture<'_, Result<ScheduleState, ExecuteError>> {
+        self.controller.fetch_schedule_state(kind, time_left(deadline)).boxed()
     }
 
     fn attributes_changed(&self) -> BoxFuture<'static, ()> {
@@ -594,12 +595,13 @@ impl NodeApi for NodeService {
         into.single("flotilla_ready", MetricKind::Gauge, "1 while /readyz answers 200.", is_ready);
         let help = "1 while the node reaches no group's leader and sends its clients away.";
         into.single("flotilla_cut_off", MetricKind::Gauge, help, u64::from(*self.is_cut_off.borrow()));
-        kvserver_http::write_backup_metrics(&self.attributes().backups, self.majority_time_ms(), into);
-        kvserver_http::write_restore_point_metrics(
-            &self.known_restore_points(),
-            self.majority_time_ms(),
-            into,
-        );
+        for kind in ScheduleKind::ALL {
+            kvserver_http::write_schedule_metrics(
+                &self.known_schedule_state(kind),
+                self.majority_time_ms(),
+                into,
+            );
+        }
         let clock = self.router.host.clock_ms() as f64 / 1e3;
         let help = "The time of day by the node's clock, in seconds since 1970.";
         into.single("flotilla_clock_seconds", MetricKind::Gauge, help, clock);

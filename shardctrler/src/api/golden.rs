@@ -3,7 +3,7 @@
 use super::{ControllerRpcRequest, ControllerRpcResponse};
 use crate::attributes::{AttributedMap, ClusterAttributes};
 use crate::automation_pause::PauseReason;
-use crate::backups::{BackupChange, BackupRecord, BackupRun, BackupSchedule, BackupState};
+use crate::backups::{BackupChange, BackupRun, BackupState};
 use crate::balance_plan::{BalancePlan, BalancerState};
 use crate::cluster_change::{ClusterChange, ClusterCommand};
 use crate::controller::Controller;
@@ -12,6 +12,7 @@ use crate::founding::FoundingVerdict;
 use crate::given_up::GivenUpGroup;
 use crate::leader_preferences::LeaderPreferences;
 use crate::restore_points::{RecorderReport, RestorePointChange, RestorePointSchedule};
+use crate::schedule::{BackupRecord, BackupSchedule, ScheduleKind};
 use proto::{Epoch, GroupId, NodeId, RateLimitSubject, Revision, ShardId, ShardSet};
 
 const GROUP: GroupId = GroupId(2);
@@ -19,7 +20,13 @@ const NODE: NodeId = NodeId(3);
 const SHARD: ShardId = ShardId(4);
 
 fn schedule() -> BackupSchedule {
-    BackupSchedule { destination: "d".into(), interval_ms: 5, offset_ms: 6, keep: 7, without_files: true }
+    BackupSchedule {
+        destination: "d".into(),
+        interval_ms: 5,
+        offset_ms: 6,
+        keep: Some("7".into()),
+        without_files: true,
+    }
 }
 
 fn record() -> BackupRecord {
@@ -222,4 +229,17 @@ fn golden_restore_points() {
     let progress = vec![0, 1, 1, 1, 0, 1, 1, 3, 1, b'e', 1, 8, 1, b'l', 0];
     assert!(bytes_of(rig.controller.attributes()).starts_with(&[schedule, progress].concat()));
     assert_eq!(bytes_of(&ControllerRpcRequest::RestorePoints), [12]);
+}
+
+/// Tiers follow a schedule of backups. They, and a count of restore points, wait for level 6.
+#[test]
+fn golden_shared_retention() {
+    let tiered = BackupSchedule { keep: Some("k".into()), ..schedule() };
+    assert_eq!(bytes_of(&tiered), [1, b'd', 5, 6, 0, 3, 1, b'k']);
+    assert_eq!(proto::decode(&proto::encode(&tiered)), Ok(tiered.clone()));
+    for (kind, schedule) in [(ScheduleKind::Backups, tiered), (ScheduleKind::RestorePoints, schedule())] {
+        let change = kind.set_schedule(Some(schedule), 0);
+        assert!(change.check_level(proto::FormatLevel::RESTORE_POINTS).is_err());
+        change.check_level(proto::FormatLevel::SHARED_RETENTION).unwrap();
+    }
 }

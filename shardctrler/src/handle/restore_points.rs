@@ -1,32 +1,40 @@
-//! Reads the state of restore points, which changes without a new map.
+//! Reads the state of a schedule. That of restore points changes without a new map.
 
 use super::{ControllerHandle, ExecuteError};
 use crate::api::{ControllerRpcRequest, ControllerRpcResponse};
-use crate::restore_points::RestorePointState;
+use crate::schedule::{ScheduleKind, ScheduleState};
 use std::sync::PoisonError;
 use std::time::Duration;
 
 impl ControllerHandle {
     /// The state that was last fetched, or that of a later map.
-    pub fn known_restore_points(&self) -> RestorePointState {
+    pub fn known_schedule_state(&self, kind: ScheduleKind) -> ScheduleState {
         let (epoch, fetched) = self.restore_points.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        if epoch >= self.epoch() { fetched } else { self.attributes.borrow().restore_points.clone() }
+        match kind == ScheduleKind::RestorePoints && epoch >= self.epoch() {
+            true => (&fetched).into(),
+            false => self.attributes.borrow().schedule_state(kind),
+        }
     }
 
-    /// Asks the controller's leader for the state, unless the map shows that the cluster has never used it.
+    /// Asks the controller's leader for the state, unless the map has all of it.
     ///
     /// # Errors
     /// If no leader answers in time.
-    pub async fn fetch_restore_points(&self, deadline: Duration) -> Result<RestorePointState, ExecuteError> {
-        // A leader of an earlier build would not understand the request.
-        if self.attributes.borrow().restore_points.is_unused() {
-            return Ok(RestorePointState::default());
+    pub async fn fetch_schedule_state(
+        &self,
+        kind: ScheduleKind,
+        deadline: Duration,
+    ) -> Result<ScheduleState, ExecuteError> {
+        let mapped = self.attributes.borrow().schedule_state(kind);
+        // A leader of an earlier build would not understand the request for an unused state.
+        if mapped.heartbeats.is_none() || !mapped.has_history {
+            return Ok(mapped);
         }
         match self.call_leader(&ControllerRpcRequest::RestorePoints, deadline).await? {
             ControllerRpcResponse::RestorePoints(epoch, state) => {
-                *self.restore_points.lock().unwrap_or_else(PoisonError::into_inner) =
-                    (epoch, (*state).clone());
-                Ok(*state)
+                let fetched = ScheduleState::from(&*state);
+                *self.restore_points.lock().unwrap_or_else(PoisonError::into_inner) = (epoch, *state);
+                Ok(fetched)
             }
             other => Err(ExecuteError::Unknown(format!("unexpected response: {other:?}"))),
         }

@@ -8,14 +8,12 @@ use crate::cluster::connector::AdminCall;
 use crate::error::Error;
 use client::Client;
 use common::units::format_duration_ms;
-use kvserver::service::{
-    BackupScheduleJson, BackupStatusJson, RestorePointScheduleJson, RestorePointStatusJson,
-};
+use kvserver::service::BackupScheduleJson;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use service_host::{Automation, RestoreTarget};
 use service_recipes::{from_json, missing_space_as_empty, to_json};
-use shardctrler::ClusterAttributes;
+use shardctrler::{ClusterAttributes, ScheduleKind};
 
 const KEY: &str = "waiting-schedules";
 
@@ -27,7 +25,7 @@ pub(crate) const BACKUP_SCHEDULES: Automation = Automation::new("backup-schedule
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BackupSchedules {
     backups: Option<BackupScheduleJson>,
-    restore_points: Option<RestorePointScheduleJson>,
+    restore_points: Option<BackupScheduleJson>,
     /// Whether the nodes had a passphrase for them; `None` if that is unknown.
     is_encrypted: Option<bool>,
 }
@@ -35,24 +33,19 @@ pub(crate) struct BackupSchedules {
 impl BackupSchedules {
     /// Those of a running cluster; none if it runs a release without schedules.
     pub(crate) async fn fetch(admin: &AdminClient) -> Result<Self, Error> {
-        let backups: Option<BackupStatusJson> =
-            admin.fetch_if_served(AdminCall::get(BackupStatusJson::PATH)).await?;
-        let points: Option<RestorePointStatusJson> =
-            admin.fetch_if_served(AdminCall::get(RestorePointStatusJson::PATH)).await?;
+        let backups = admin.fetch_schedule_status(ScheduleKind::Backups).await?;
         Ok(Self {
             is_encrypted: backups.as_ref().and_then(|status| status.is_encrypted),
             backups: backups.and_then(|status| status.schedule),
-            restore_points: points.and_then(|status| status.schedule),
+            restore_points: admin.fetch_schedule(ScheduleKind::RestorePoints).await?,
         })
     }
 
     /// Those in the map of a stopped cluster.
     pub(crate) fn from_attributes(attributes: &ClusterAttributes) -> Self {
-        Self {
-            backups: attributes.backups.schedule.clone().map(Into::into),
-            restore_points: attributes.restore_points.schedule.clone().map(Into::into),
-            is_encrypted: None,
-        }
+        let [backups, restore_points] =
+            ScheduleKind::ALL.map(|kind| BackupScheduleJson::from_state(&attributes.schedule_state(kind)));
+        Self { backups, restore_points, is_encrypted: None }
     }
 
     /// `None` without any schedule.
@@ -60,15 +53,17 @@ impl BackupSchedules {
         (self.backups.is_some() || self.restore_points.is_some()).then_some(self)
     }
 
+    fn by_kind(&self) -> impl Iterator<Item = (ScheduleKind, &BackupScheduleJson)> {
+        let both = ScheduleKind::ALL.into_iter().zip([&self.backups, &self.restore_points]);
+        both.filter_map(|(kind, schedule)| Some((kind, schedule.as_ref()?)))
+    }
+
     /// One line; `None` without any schedule.
     pub(crate) fn describe(&self) -> Option<String> {
-        let describe = |what: &str, interval_ms: u64, destination: &str| {
-            format!("{what} every {} to {destination}", format_duration_ms(interval_ms))
-        };
-        let backups = self.backups.iter().map(|it| describe("backups", it.interval_ms, &it.destination));
-        let points = self.restore_points.iter();
-        let points = points.map(|it| describe("restore points", it.interval_ms, &it.destination));
-        backups.chain(points).reduce(|first, second| format!("{first}, and {second}"))
+        let parts = self.by_kind().map(|(kind, it)| {
+            format!("{}s every {} to {}", kind.noun(), format_duration_ms(it.interval_ms), it.destination)
+        });
+        parts.reduce(|first, second| format!("{first}, and {second}"))
     }
 
     /// Stores them for [`start_waiting_schedules`]. The space of tokens must exist.
@@ -94,10 +89,9 @@ pub(super) async fn start_waiting_schedules(admin: &AdminClient, client: &Client
         Error::Failed(format!("the key {KEY} in the space {} is unreadable", access::SPACE))
     })?;
     let own = BackupSchedules::fetch(admin).await?;
-    let backups = waiting.backups.filter(|_| own.backups.is_none());
-    let points = waiting.restore_points.filter(|_| own.restore_points.is_none());
-    let mut changes = Vec::from_iter(backups.map(|it| AdminCall::put(BackupScheduleJson::PATH, json!(it))));
-    changes.extend(points.map(|it| AdminCall::put(RestorePointScheduleJson::PATH, json!(it))));
+    let lacking = waiting.by_kind().filter(|(kind, _)| own.by_kind().all(|(own, _)| own != *kind));
+    let changes =
+        Vec::from_iter(lacking.map(|(kind, it)| AdminCall::put(BackupScheduleJson::path(kind), json!(it))));
     if !changes.is_empty() && waiting.is_encrypted != Some(false) && own.is_encrypted != Some(true) {
         return Err(Error::Failed(
             "the original may have encrypted its backups, and these nodes have no passphrase: give them \

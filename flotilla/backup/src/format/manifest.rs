@@ -268,13 +268,13 @@ impl BackupManifest {
 }
 
 /// A dated backup's place in its folder.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BackupOrderPosition {
     /// One more than the highest number in the folder when the backup began.
     pub(crate) number: u64,
-    /// The ids of the dated backups without a number that the folder held then: they are older.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) unnumbered: Vec<String>,
+    /// As [`PointPosition::recorded_ms`]. Before 0.1.6, the backup's own time stands for it.
+    #[serde(default)]
+    pub(crate) recorded_ms: Option<u64>,
 }
 
 /// A restore point's place in its folder.

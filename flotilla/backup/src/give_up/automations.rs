@@ -6,16 +6,15 @@ use crate::automation::pauses::{BACKUP_PRUNING, PauseClient};
 use crate::automation::rules::RestoredRules;
 use crate::automation::tokens::{TOKENS, list_token_names};
 use crate::cluster::admin::AdminClient;
-use crate::cluster::connector::AdminCall;
 use crate::error::Error;
 use crate::observer::Observer;
 use client::Client;
 use common::btree::CollectBTree;
-use kvserver::service::{BackupStatusJson, RestorePointStatusJson};
 use raftstore::mutation::{Mutation, is_on};
 use raftstore::{SystemClock, WallClockSource};
 use service_catalog::{all_data_kinds, all_services};
 use service_host::{ConsumerOffsets, LostShards, PartitionEndSource};
+use shardctrler::ScheduleKind;
 use std::time::Duration;
 
 /// How long an offset in another lost group is waited for.
@@ -57,11 +56,11 @@ pub(super) async fn report_tokens(
 /// Whether the last good backup or restore point may be the only copy of data that does not return.
 async fn has_later_backup(admin: &AdminClient, source: &ShardSource) -> Result<bool, Error> {
     let now_ms = SystemClock.now_ms();
-    let status: BackupStatusJson = admin.fetch(AdminCall::get(BackupStatusJson::PATH)).await?;
-    let points: Option<RestorePointStatusJson> =
-        admin.fetch_if_served(AdminCall::get(RestorePointStatusJson::PATH)).await?;
-    let ages_ms = [status.last_good.and(status.age_ms), points.and_then(|it| it.last_point.and(it.age_ms))];
-    let last_ms = ages_ms.into_iter().flatten().min().map(|age_ms| now_ms.saturating_sub(age_ms));
+    let mut last_ms = None;
+    for kind in ScheduleKind::ALL {
+        let age_ms = admin.fetch_schedule_status(kind).await?.and_then(|it| it.last_good().and(it.age_ms));
+        last_ms = last_ms.max(age_ms.map(|age_ms| now_ms.saturating_sub(age_ms)));
+    }
     // A partial backup may come from a stale replica, whatever its date.
     let whole = source.backup().filter(|backup| !backup.manifest.is_partial());
     Ok(last_ms > whole.map(|backup| backup.manifest.taken_ms))

@@ -7,6 +7,7 @@ use crate::error::Error;
 use crate::format::checksums::FileProblem;
 use crate::format::manifest::{BackupManifest, CHAIN_MAX, StoredBackup};
 use crate::observer::Observer;
+use crate::retention::history::Coverage;
 use crate::retention::removal::is_absent;
 use crate::retention::rollback::PINNED;
 use crate::store::path::{BackupPath, MANIFEST};
@@ -34,9 +35,7 @@ pub(super) struct PointSummary {
     pub(super) stored_bytes: u64,
     pub(super) keys: u64,
     pub(super) bytes: u64,
-    /// It lacks no shard, tree, value or chunk.
-    pub(super) is_complete: bool,
-    pub(super) has_whole_files: bool,
+    pub(super) coverage: Coverage,
 }
 
 /// A point, in the generation that readers use.
@@ -82,8 +81,7 @@ impl PointSummary {
             stored_bytes: position.stored_bytes,
             keys: manifest.keys,
             bytes: manifest.bytes.saturating_add(manifest.file_bytes().unwrap_or(0)),
-            is_complete: manifest.is_complete(),
-            has_whole_files: manifest.has_whole_files(),
+            coverage: manifest.into(),
         })
     }
 }

@@ -6,9 +6,10 @@
 //! *Pruning* applies the retention rule. A point that stays is rewritten on its nearest ancestor that stays. Dropping the oldest
 //! points takes a new full point, so they wait until their changes pay for it, or until they are overdue.
 
-use super::catalog::{CatalogPoint, PointSummary, chain_indexes};
+use super::catalog::{CatalogPoint, chain_indexes};
+use crate::retention::history::{HistoryEntry, Verdict, judge_history};
 use crate::store::point_name::PointKey;
-use shardctrler::PointRetention;
+use shardctrler::Retention;
 
 /// Compaction shortens longer chains.
 pub(super) const CHAIN_TARGET: usize = 32;
@@ -39,18 +40,14 @@ pub(super) struct PruningPlan {
 }
 
 /// The next merge, if a chain is too long.
-pub(super) fn plan_shortening(points: &[CatalogPoint], rule: &PointRetention) -> Option<PointRewrite> {
+pub(super) fn plan_shortening(points: &[CatalogPoint], rule: &Retention) -> Option<PointRewrite> {
     let index = points.iter().position(|point| point.is_intact() && point.chain_length > CHAIN_TARGET)?;
     choose_merge(points, index, rule)
 }
 
 /// The best merge among the newest [`CHAIN_TARGET`] links of the chain of the point at `index`.
-pub(super) fn choose_merge(
-    points: &[CatalogPoint],
-    index: usize,
-    rule: &PointRetention,
-) -> Option<PointRewrite> {
-    let tiers = assign_tiers(points, rule);
+pub(super) fn choose_merge(points: &[CatalogPoint], index: usize, rule: &Retention) -> Option<PointRewrite> {
+    let verdicts = judge_points(points, rule);
     let links = chain_indexes(points, index).filter(|link| points[*link].base_index.is_some());
     let links = Vec::from_iter(links.take(CHAIN_TARGET));
     let cost = |link: usize| points[link].summary.stored_bytes.saturating_add(LINK_OVERHEAD_BYTES) as f64;
@@ -58,7 +55,9 @@ pub(super) fn choose_merge(
     for (at, &newest) in links.iter().enumerate() {
         let (mut largest, mut total) = (cost(newest), cost(newest));
         // A link must not skip a point that outlives it: pruning will need that one as a base.
-        for &oldest in links[at + 1..].iter().take_while(|link| tiers[**link] <= tiers[newest]) {
+        for &oldest in
+            links[at + 1..].iter().take_while(|link| verdicts[**link].tier <= verdicts[newest].tier)
+        {
             (largest, total) = (largest.max(cost(oldest)), total + cost(oldest));
             if largest / total < best_share {
                 best_share = largest / total;
@@ -71,13 +70,16 @@ pub(super) fn choose_merge(
 }
 
 /// Plans nothing while the latest point is broken.
-pub(super) fn plan_pruning(points: &[CatalogPoint], rule: &PointRetention) -> PruningPlan {
-    let Some(latest) = points.last().filter(|point| point.is_intact()) else { return PruningPlan::default() };
-    let now_ms = latest.summary.recorded_ms;
-    let mut stays = Vec::from_iter(points.iter().zip(assign_tiers(points, rule)).map(|(point, tier)| {
-        point.is_intact() && (is_full(point) || !rule.is_thinned(tier, point.summary.recorded_ms, now_ms))
-    }));
-    let Some(start) = choose_history_start(points, &stays, rule, now_ms) else {
+pub(super) fn plan_pruning(points: &[CatalogPoint], rule: &Retention) -> PruningPlan {
+    let verdicts = judge_points(points, rule);
+    let mut stays = Vec::from_iter(
+        points
+            .iter()
+            .zip(&verdicts)
+            .map(|(point, it)| point.is_intact() && (is_full(point) || !it.is_thinned)),
+    );
+    let start = choose_history_start(points, &stays, &verdicts, rule.age_max());
+    let Some(start) = start.filter(|_| points.last().is_some_and(CatalogPoint::is_intact)) else {
         return PruningPlan::default();
     };
     stays[..start].fill(false);
@@ -90,15 +92,9 @@ pub(super) fn plan_pruning(points: &[CatalogPoint], rule: &PointRetention) -> Pr
             base: base.map(|base| points[base].name.key),
         })
     });
-    let criteria: [fn(&PointSummary) -> bool; 3] =
-        [|it| it.is_complete, |it| it.has_whole_files, |it| it.is_complete && it.has_whole_files];
-    let last_whole =
-        criteria.map(|is_whole| points.iter().rposition(|it| it.is_intact() && is_whole(&it.summary)));
     let removals = points.iter().enumerate().rev().filter(|(index, point)| {
-        // A broken point may be repaired until it expires.
-        let is_due =
-            if point.is_intact() { !stays[*index] } else { age_ms(point, now_ms) > rule.age_ms_max() };
-        is_due && !point.is_pinned && !last_whole.contains(&Some(*index))
+        let is_due = if point.is_intact() { !stays[*index] } else { verdicts[*index].is_expired };
+        is_due && !point.is_pinned && !verdicts[*index].is_irreplaceable
     });
     PruningPlan {
         rewrites: rewrites.collect(),
@@ -110,38 +106,28 @@ pub(super) fn plan_pruning(points: &[CatalogPoint], rule: &PointRetention) -> Pr
 fn choose_history_start(
     points: &[CatalogPoint],
     stays: &[bool],
-    rule: &PointRetention,
-    now_ms: u64,
+    verdicts: &[Verdict],
+    age_max: u64,
 ) -> Option<usize> {
-    let age_ms_max = rule.age_ms_max();
-    let first_live = (0..points.len()).find(|at| stays[*at] && age_ms(&points[*at], now_ms) <= age_ms_max)?;
+    let first_live = (0..points.len()).find(|at| stays[*at] && !verdicts[*at].is_expired)?;
     let full = (0..=first_live).rfind(|at| stays[*at] && is_full(&points[*at]))?;
     let changes = (full + 1..=first_live).filter(|at| stays[*at]).map(|at| points[at].summary.stored_bytes);
     let is_paid_for =
         changes.fold(0, u64::saturating_add) >= points[full].summary.stored_bytes / CHANGES_DIVISOR;
-    let is_overdue = age_ms(&points[full], now_ms) > age_ms_max.saturating_add(age_ms_max / OVERDUE_DIVISOR);
+    let is_overdue = verdicts[full].age > age_max.saturating_add(age_max / OVERDUE_DIVISOR);
     Some(if is_paid_for || is_overdue { first_live } else { full })
 }
 
-/// The last tier that keeps each point. A point that is broken or incomplete does not stand in for those after it that are not.
-fn assign_tiers(points: &[CatalogPoint], rule: &PointRetention) -> Vec<usize> {
-    let (mut last_intact_ms, mut last_complete_ms) = (None, None);
-    let tiers = points.iter().map(|point| {
-        let PointSummary { recorded_ms, is_complete, .. } = point.summary;
-        let tier = rule.tier_of(if is_complete { last_complete_ms } else { last_intact_ms }, recorded_ms);
-        if point.is_intact() {
-            last_intact_ms = Some(recorded_ms);
-            last_complete_ms = last_intact_ms.filter(|_| is_complete).or(last_complete_ms);
-        }
-        tier
+fn judge_points(points: &[CatalogPoint], rule: &Retention) -> Vec<Verdict> {
+    let entries = points.iter().map(|point| HistoryEntry {
+        recorded_ms: point.summary.recorded_ms,
+        coverage: point.summary.coverage,
+        is_intact: point.is_intact(),
+        counts: point.is_intact(),
     });
-    tiers.collect()
+    judge_history(&Vec::from_iter(entries), rule)
 }
 
 fn is_full(point: &CatalogPoint) -> bool {
     point.summary.base.is_none()
-}
-
-fn age_ms(point: &CatalogPoint, now_ms: u64) -> u64 {
-    now_ms.saturating_sub(point.summary.recorded_ms)
 }

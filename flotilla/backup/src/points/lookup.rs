@@ -192,7 +192,7 @@ fn describe_point(catalog: &PointCatalog, point: CatalogPoint) -> ListedPoint {
         keys: summary.keys,
         bytes: summary.bytes,
         stored_bytes: summary.stored_bytes,
-        is_complete: summary.is_complete,
+        is_complete: summary.coverage.is_complete,
         is_pinned,
         chain_length,
         problem,
@@ -234,9 +234,8 @@ fn explain_empty_folder(folder: &BackupPath) -> Error {
 fn list_candidates(folder: &BackupPath, observer: &dyn Observer) -> Result<Vec<CandidateSeries>, Error> {
     let mut series = Vec::new();
     for folder in with_cluster_folders(folder)? {
-        let dated = DatedBackupsFolder::new(&folder, None, observer).list_in_order(SystemClock.now_ms())?;
-        series.push(Vec::from_iter(dated.newest_first().rev().map(|ranked| {
-            let StoredBackup { folder, manifest, .. } = ranked.backup.clone();
+        let dated = DatedBackupsFolder::new(&folder, None, observer).list_in_order()?;
+        series.push(Vec::from_iter(dated.into_iter().map(|StoredBackup { folder, manifest, .. }| {
             BackupCandidate {
                 path: folder,
                 cluster_id: manifest.cluster_id,

@@ -9,9 +9,9 @@ use crate::error::Error;
 use crate::format::draft::check_writable;
 use crate::store::path::BackupPath;
 use crate::store::point_name::group_generations;
-use kvserver::service::RestorePointStatusJson;
+use kvserver::service::ScheduleStatusJson;
 use serde_json::json;
-use shardctrler::BackupRecord;
+use shardctrler::{BackupRecord, ScheduleKind};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -83,23 +83,20 @@ pub async fn report_point_attempt(
         "taken_ms": taken_ms, "location": location, "error": attempt.as_ref().err(), "interval_ms": interval_ms,
         "has_count": options.count.is_some(), "without_files": options.without_files,
     });
-    let call = AdminCall::post(RestorePointStatusJson::PATH, body);
+    let call = AdminCall::post(ScheduleStatusJson::path(ScheduleKind::RestorePoints), body);
     AdminClient::new(context, REPORT_TIMEOUT).send_if_supported(&call).await.map(drop)
 }
 
 /// The folder of the cluster's scheduled points, or else that of its last point.
 pub async fn fetch_point_folder(context: &Context) -> Result<PathBuf, Error> {
     let admin = AdminClient::new(context, DEFAULT_TIMEOUT);
-    let status = admin
-        .fetch_if_served::<RestorePointStatusJson>(AdminCall::get(RestorePointStatusJson::PATH))
-        .await?
-        .unwrap_or_default();
-    if let Some(schedule) = status.schedule {
+    let status = admin.fetch_schedule_status(ScheduleKind::RestorePoints).await?;
+    if let Some(schedule) = status.as_ref().and_then(|status| status.schedule.as_ref()) {
         return Ok(
             Path::new(&schedule.destination).join(fetch_cluster_id(context).await?.unwrap_or_default())
         );
     }
-    let folder = status.last_point.as_deref().and_then(|point| Path::new(point).parent());
+    let folder = status.as_ref().and_then(|status| Path::new(status.last_good()?).parent());
     folder
         .map(Path::to_owned)
         .ok_or_else(|| Error::Invalid("the cluster knows of no restore points: name their folder".to_owned()))

@@ -209,7 +209,10 @@ async fn dated_backups_share_the_folder() {
     let nightly = recorder.path.join("2020-09-12T23-59-50Z");
     let manifest = BackupManifest { format: FORMAT, taken_ms: START_MS - 9_500, ..recorder.template.clone() };
     PartialBackupGuard::new(&nightly).unwrap().commit_backup(&manifest, Vec::new()).unwrap();
-    DatedBackupsFolder::new(&recorder.path, Some(1), &Silent).prune_old_backups(&nightly).await.unwrap();
+    DatedBackupsFolder::new(&recorder.path, "1".parse().ok(), &Silent)
+        .prune_old_backups(&nightly)
+        .await
+        .unwrap();
     assert_eq!(numbers(&recorder), [1, 2, 3]);
     recorder.compact(true).await;
     for at_ms in [START_MS - 10_000, START_MS] {

@@ -3,15 +3,15 @@
 use super::checkpoint::read_checkpoint;
 use super::options::RestoreOptions;
 use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT, fetch_cluster_id};
+use crate::cluster::connector::Context;
 use crate::cluster::connector::connect_unlimited;
-use crate::cluster::connector::{AdminCall, Context};
 use crate::datasets::cluster_view::peek_time;
 use crate::error::Error;
 use crate::points::lookup::{find_backup_at, find_backup_by_id};
 use crate::points::supervision::fetch_point_folder;
 use crate::points::time::parse_point_time;
 use crate::store::path::BackupPath;
-use kvserver::service::BackupStatusJson;
+use shardctrler::ScheduleKind;
 use std::path::PathBuf;
 
 /// Where the cluster records its restore points, or else its scheduled backups.
@@ -21,9 +21,7 @@ pub async fn fetch_scheduled_destination(context: &Context) -> Result<PathBuf, E
         found => return found,
     };
     let admin = AdminClient::new(context, DEFAULT_TIMEOUT);
-    let backups: Option<BackupStatusJson> =
-        admin.fetch_if_served(AdminCall::get(BackupStatusJson::PATH)).await?;
-    let schedule = backups.and_then(|status| status.schedule).ok_or(no_points)?;
+    let schedule = admin.fetch_schedule(ScheduleKind::Backups).await?.ok_or(no_points)?;
     Ok(PathBuf::from(schedule.destination).join(fetch_cluster_id(context).await?.unwrap_or_default()))
 }
 

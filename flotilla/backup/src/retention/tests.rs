@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::format::draft::PartialBackupGuard;
-use crate::format::manifest::{BackupOrderPosition, BaseBackupRef};
+use crate::format::manifest::{BackupManifest, BaseBackupRef};
 use crate::format::parts::PartChecksum;
 use crate::observer::Silent;
 use crate::retention::rollback::check_not_rolled_back;
@@ -37,23 +37,31 @@ const NOW_MS: u64 = 1_798_000_000_000;
 const AHEAD: &str = "2036-01-01T03-00-00Z";
 const BEHIND: &str = "2016-01-01T03-00-00Z";
 
-/// Puts an empty backup without a number into `folder`, as earlier builds do.
+fn keep(count: u32) -> Option<Retention> {
+    count.to_string().parse().ok()
+}
+
+/// The place of the folder's next backup.
+fn next(folder: &Path) -> Option<BackupOrderPosition> {
+    let shelf = DatedBackupsFolder::new(folder, None, &Silent);
+    Some(shelf.next_position(&shelf.list_in_order().expect("a folder"), NOW_MS))
+}
+
+/// Puts an empty backup into `folder`.
 fn put(folder: &Path, name: &str, since: Option<&str>) -> PathBuf {
-    put_at(None, folder, name, since)
+    put_at(next(folder), folder, name, since)
 }
 
 /// Simulates `backup --dated --keep` at the time `name`.
-fn take(folder: &Path, name: &str, keep: u32) {
-    let shelf = DatedBackupsFolder::new(folder, Some(keep), &Silent);
-    let position = shelf.list_in_order(NOW_MS).expect("a folder").next_backup_position();
-    shelf.prune(&put_at(Some(position), folder, name, None)).expect("tidy");
+fn take(folder: &Path, name: &str, count: u32) {
+    DatedBackupsFolder::new(folder, keep(count), &Silent).prune(&put(folder, name, None)).expect("tidy");
 }
 
 fn newest(folder: &Path) -> String {
     DatedBackupsFolder::new(folder, None, &Silent)
-        .list_in_order(NOW_MS)
+        .list_in_order()
         .expect("a folder")
-        .newest()
+        .last()
         .expect("a backup")
         .folder_name()
 }
@@ -85,10 +93,10 @@ fn names(folder: &Path) -> Vec<String> {
 #[test]
 fn damage_makes_a_whole_backup() {
     let folder = tempfile::tempdir().expect("a folder");
-    let shelf = DatedBackupsFolder::new(folder.path(), Some(3), &Silent);
+    let shelf = DatedBackupsFolder::new(folder.path(), keep(3), &Silent);
     let length = || {
         shelf
-            .choose_base(&shelf.list_in_order(NOW_MS).expect("no failure"), None)
+            .choose_base(&shelf.list_in_order().expect("no failure"), None, NOW_MS)
             .map(|base| base.chain().len())
     };
     assert_eq!(length(), None);
@@ -115,9 +123,9 @@ fn what_is_built_on_stays() {
     put(path, "before-the-move", Some(&day(2)));
     put(path, &day(3), None);
     put(path, &day(4), Some(&day(3)));
-    std::fs::create_dir_all(path.join(format!(".{}.removed/x", day(0)))).expect("there is room");
+    std::fs::create_dir_all(path.join(format!(".{}.removed/x", day(9)))).expect("there is room");
     let made = put(path, &day(5), Some(&day(4)));
-    DatedBackupsFolder::new(path, Some(1), &Silent).prune(&made).expect("tidy");
+    DatedBackupsFolder::new(path, keep(1), &Silent).prune(&made).expect("tidy");
     assert_eq!(names(path), [&day(2), &day(3), &day(4), &day(5), "before-the-move"]);
 }
 
@@ -125,7 +133,7 @@ fn what_is_built_on_stays() {
 #[test]
 fn a_broken_chain_costs_no_other_backup() {
     let folder = tempfile::tempdir().unwrap();
-    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(1), &Silent));
+    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), keep(1), &Silent));
     put(path, &day(1), None);
     put(path, &day(2), None);
     std::fs::create_dir_all(path.join(day(3)).join(MANIFEST)).unwrap();
@@ -145,7 +153,7 @@ fn what_is_read_stays() {
     let made = put(path, &day(3), None);
     let reading =
         StoredBackup::open_backup(&read).and_then(StoredBackup::lock_with_ancestors).expect("a good backup");
-    let shelf = DatedBackupsFolder::new(path, Some(1), &Silent);
+    let shelf = DatedBackupsFolder::new(path, keep(1), &Silent);
     shelf.prune(&made).expect("tidy");
     assert_eq!(names(path), [day(1), day(2), day(3)]);
     drop(reading);
@@ -160,12 +168,12 @@ fn the_new_backup_stays() {
     let path = folder.path();
     put(path, "2036-01-01T03-00-00Z", None);
     let made = put(path, &day(4), None);
-    DatedBackupsFolder::new(path, Some(1), &Silent).prune(&made).expect("tidy");
+    DatedBackupsFolder::new(path, keep(1), &Silent).prune(&made).expect("tidy");
     assert_eq!(names(path), [day(4)]);
     put(path, &day(1), None);
     put(path, &day(2), Some("lost"));
     std::fs::create_dir(path.join(day(3))).expect("there is room");
-    DatedBackupsFolder::new(path, Some(2), &Silent).prune(&made).expect("damage is no failure");
+    DatedBackupsFolder::new(path, keep(2), &Silent).prune(&made).expect("damage is no failure");
     assert_eq!(names(path), [day(1), day(2), day(3), day(4)]);
 }
 
@@ -173,12 +181,13 @@ fn the_new_backup_stays() {
 #[test]
 fn the_last_complete_backup_stays() {
     let folder = tempfile::tempdir().unwrap();
-    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(1), &Silent));
+    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), keep(1), &Silent));
     let put_with_files = |number: u32, is_damaged: bool| {
         let name = crate::kinds::spaces_naming_blobs().next().unwrap().to_owned();
         let manifest = BackupManifest {
             format: crate::format::manifest::FORMAT,
             id: day(number),
+            position: next(path),
             spaces: vec![kvserver::service::SpaceJson { name, ..Default::default() }],
             damage: is_damaged.then(Default::default),
             ..BackupManifest::default()
@@ -194,7 +203,8 @@ fn the_last_complete_backup_stays() {
     for number in 4..=6 {
         let made = if number == 5 { put(path, &day(5), None) } else { put_with_files(number, true) };
         shelf.prune(&made).unwrap();
-        assert_eq!(names(path), [day(2), day(number)]);
+        // That of day 5 has no files, and so lacks nothing.
+        assert_eq!(names(path), Vec::from_iter([2, number.min(5), number].map(day).collect_set()));
     }
     shelf.prune(&put_with_files(7, false)).unwrap();
     assert_eq!(names(path), [day(7)]);
@@ -204,7 +214,7 @@ fn the_last_complete_backup_stays() {
 #[test]
 fn partial_backups_displace_no_complete_one() {
     let folder = tempfile::tempdir().unwrap();
-    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(2), &Silent));
+    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), keep(2), &Silent));
     let steps: [(&[u32], &[u32]); 7] = [
         (&[], &[1]),
         (&[7], &[1, 2]),
@@ -219,6 +229,7 @@ fn partial_backups_displace_no_complete_one() {
         let manifest = BackupManifest {
             format,
             id: day(number),
+            position: next(path),
             missing_shards: missing.to_vec(),
             ..BackupManifest::default()
         };
@@ -232,18 +243,19 @@ fn partial_backups_displace_no_complete_one() {
 #[test]
 fn backups_of_another_cluster_stay() {
     let folder = tempfile::tempdir().unwrap();
-    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(2), &Silent));
+    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), keep(2), &Silent));
     for (number, cluster, has_base) in
         [(1, "old", false), (2, "new", false), (3, "new", true), (4, "new", true)]
     {
         assert_eq!(
-            shelf.choose_base(&shelf.list_in_order(NOW_MS).unwrap(), Some(cluster)).is_some(),
+            shelf.choose_base(&shelf.list_in_order().unwrap(), Some(cluster), NOW_MS).is_some(),
             has_base
         );
         let (format, place) = (crate::format::manifest::FORMAT, path.join(day(number)));
         let manifest = BackupManifest {
             format,
             id: day(number),
+            position: next(path),
             cluster_id: Some(cluster.into()),
             ..BackupManifest::default()
         };
@@ -270,55 +282,73 @@ fn a_wrong_clock_does_not_change_the_order() {
     }
 }
 
-/// In a folder of an earlier build, a backup dated in the future is never a base and displaces no other, and one dated
-/// in the past is newer than its base.
+/// Backups without a number, whose dates may be wrong, all stay until the count is full without them.
 #[test]
-fn unnumbered_backups_with_wrong_dates_are_ordered() {
+fn unnumbered_backups_displace_none() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path();
-    put(path, &day(1), None);
-    put(path, AHEAD, None);
-    put(path, &day(3), None);
-    put(path, BEHIND, Some(&day(3)));
-    assert_eq!(newest(path), BEHIND);
+    for (name, since) in [(&*day(1), None), (AHEAD, None), (BEHIND, Some(&*day(1)))] {
+        put_at(None, path, name, since);
+    }
     take(path, &day(5), 2);
-    assert_eq!(names(path), [BEHIND, &day(3), &day(5), AHEAD]);
+    assert_eq!(names(path), [BEHIND, &day(1), &day(5), AHEAD]);
     take(path, &day(6), 2);
     assert_eq!(names(path), [day(5), day(6)]);
 }
 
-/// A clock that is a little behind does not remove the newest backups of an earlier build.
+/// Tiers thin out a chain of nightly backups, which each stay restorable, and an outage of a year leaves the history.
 #[test]
-fn a_late_clock_keeps_the_newest_unnumbered_backups() {
+fn tiers_thin_out_dated_backups() {
+    const DAY_MS: u64 = 86_400_000;
     let folder = tempfile::tempdir().unwrap();
-    let path = folder.path();
-    for number in [1, 2, 8, 9] {
-        put(path, &day(number), None);
+    let shelf = DatedBackupsFolder::new(folder.path(), "1d:7d,7d:70d".parse().ok(), &Silent);
+    let mut days = Vec::new();
+    for today in (7..=147).chain([512]) {
+        let (earlier, taken_ms) = (shelf.list_in_order().unwrap(), today * DAY_MS);
+        let since = shelf.choose_base(&earlier, None, taken_ms).map(|base| base.sibling_reference().unwrap());
+        let (format, position) =
+            (crate::format::manifest::FORMAT, Some(shelf.next_position(&earlier, taken_ms)));
+        let manifest =
+            BackupManifest { format, id: today.to_string(), taken_ms, since, position, ..Default::default() };
+        let place = shelf.new_backup_path(taken_ms).unwrap();
+        PartialBackupGuard::new(&place).unwrap().commit_backup(&manifest, vec![]).unwrap();
+        shelf.prune(&place.address).unwrap();
+        let kept = shelf.list_in_order().unwrap();
+        assert!(
+            kept.len() <= 35 && kept.iter().all(|it| it.clone().available_chain().1.is_none()),
+            "{today}"
+        );
+        days = Vec::from_iter(kept.iter().map(|it| it.manifest.taken_ms / DAY_MS));
+        let mut promised = (7..=today).filter(|day| today - day <= if day % 7 == 0 { 70 } else { 7 });
+        assert!(today == 512 || promised.all(|day| days.contains(&day)), "{today}: {days:?}");
     }
-    take(path, &day(5), 2);
-    assert_eq!(names(path), [day(2), day(5), day(8), day(9)]);
+    assert_eq!(days, [84, 91, 98, 105, 112, 119, 126, 133, 140, 147, 512]);
 }
 
-/// A backup that an earlier build took after numbered ones is newer than they are.
-#[test]
-fn builds_may_take_turns() {
+/// Damage in any earlier backup is found by a later run, although nothing builds on it and nothing is pruned.
+#[tokio::test]
+async fn all_backups_are_scrubbed_in_turn() {
     let folder = tempfile::tempdir().unwrap();
-    let path = folder.path();
-    take(path, &day(1), 2);
-    put(path, &day(2), None);
-    take(path, &day(3), 2);
-    assert_eq!(names(path), [day(2), day(3)]);
+    let (shelf, mut found) = (DatedBackupsFolder::new(folder.path(), None, &Silent), Vec::new());
+    for number in 1..=16 {
+        let made = put_with_part(folder.path(), number, BackupManifest::default());
+        let damage = shelf.scrub_older_backups(number.into()).await.unwrap();
+        assert!(damage.len() <= 2, "{damage:?}");
+        found.extend(damage);
+        std::fs::write(made.join("part"), "rot!").unwrap();
+    }
+    assert!((1..=8).all(|number| found.iter().any(|why| why.contains(&day(number)))), "{found:?}");
 }
 
 /// Two concurrent backups do not prune each other, and a name that is taken is not reused.
 #[test]
 fn concurrent_backups_both_stay() {
     let folder = tempfile::tempdir().unwrap();
-    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(1), &Silent));
-    let position = shelf.list_in_order(NOW_MS).unwrap().next_backup_position();
+    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), keep(1), &Silent));
+    let position = next(path);
     let made = [(); 2].map(|()| {
         let place = shelf.new_backup_path(NOW_MS).unwrap();
-        put_at(Some(position.clone()), path, &place.file_name(), None)
+        put_at(position, path, &place.file_name(), None)
     });
     made.iter().for_each(|made| shelf.prune(made).unwrap());
     assert_eq!(names(path), ["2026-12-23T04-26-40Z", "2026-12-23T04-26-41Z"]);
@@ -329,7 +359,13 @@ fn put_with_part(folder: &Path, number: u32, manifest: BackupManifest) -> PathBu
     let (place, format) = (folder.join(day(number)), crate::format::manifest::FORMAT);
     let draft = PartialBackupGuard::new(&place).unwrap();
     let sha256 = write_file(&draft.folder().join("part"), b"keys").unwrap();
-    let manifest = BackupManifest { format, id: day(number), parts: vec!["part".into()], ..manifest };
+    let manifest = BackupManifest {
+        format,
+        id: day(number),
+        position: next(folder),
+        parts: vec!["part".into()],
+        ..manifest
+    };
     draft.commit_backup(&manifest, vec![PartChecksum { name: "part".into(), sha256 }]).unwrap();
     place
 }
@@ -338,7 +374,7 @@ fn put_with_part(folder: &Path, number: u32, manifest: BackupManifest) -> PathBu
 #[test]
 fn only_verified_chains_displace_a_backup() {
     let folder = tempfile::tempdir().unwrap();
-    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(2), &Silent));
+    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), keep(2), &Silent));
     let full = |number| put_with_part(path, number, BackupManifest::default());
     full(1);
     full(2);
@@ -358,7 +394,7 @@ fn only_verified_chains_displace_a_backup() {
 #[test]
 fn the_last_backup_with_all_trees_stays() {
     let folder = tempfile::tempdir().unwrap();
-    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(1), &Silent));
+    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), keep(1), &Silent));
     put(path, &day(1), None);
     for number in 2..=3 {
         let manifest = BackupManifest { missing_trees: vec!["etcd".into()], ..BackupManifest::default() };
@@ -373,7 +409,7 @@ fn the_last_backup_with_all_trees_stays() {
 #[test]
 fn older_data_displaces_no_newer_data() {
     let folder = tempfile::tempdir().unwrap();
-    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(1), &Silent));
+    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), keep(1), &Silent));
     for (number, revision) in [(1, 2), (2, 9), (3, 5), (4, 6)] {
         let (cluster_id, shard_revisions) = (Some("a".to_owned()), vec![Some(revision)]);
         let manifest = BackupManifest { cluster_id, shard_revisions, ..BackupManifest::default() };
@@ -386,7 +422,7 @@ fn older_data_displaces_no_newer_data() {
 #[test]
 fn a_rollback_pins_the_newer_backups() {
     let folder = tempfile::tempdir().unwrap();
-    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(1), &Silent));
+    let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), keep(1), &Silent));
     let at = |revision: u64| BackupManifest {
         cluster_id: Some("a".to_owned()),
         shard_revisions: vec![Some(revision)],
@@ -394,10 +430,9 @@ fn a_rollback_pins_the_newer_backups() {
     };
     put_with_part(path, 1, at(2));
     put_with_part(path, 2, at(9));
-    let timeline = shelf.list_in_order(NOW_MS).unwrap();
+    let timeline = shelf.list_in_order().unwrap();
     for (revision, is_refused) in [(5, true), (6, true), (10, false)] {
-        let earlier = timeline.newest_first().map(|ranked| &ranked.backup);
-        assert_eq!(check_not_rolled_back(&at(revision), earlier).is_err(), is_refused);
+        assert_eq!(check_not_rolled_back(&at(revision), timeline.iter().rev()).is_err(), is_refused);
     }
     shelf.prune(&put_with_part(path, 3, at(10))).unwrap();
     assert_eq!(names(path), [format!(".{}.pinned", day(2)), day(2), day(3)]);

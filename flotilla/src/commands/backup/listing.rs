@@ -17,7 +17,7 @@ pub(super) const EXIT_CODES: &str =
 const COLUMNS: [&str; 7] =
     ["BACKUP", "NUMBER", "KEYS", "BYTES", "BUILDS ON", "DAMAGED ITEMS", "MISSING SHARDS"];
 
-/// Prints the backups, each cluster's newest last. Those whose place is unknown come first.
+/// Prints the backups, each cluster's newest last.
 pub(super) fn print_backups(folder: &Path, output: OutputFormat) -> Result<(), Failure> {
     let backups =
         list_backups(&resolve_address(folder)?, &TerminalObserver::default()).map_err(into_failure)?;
@@ -27,9 +27,9 @@ pub(super) fn print_backups(folder: &Path, output: OutputFormat) -> Result<(), F
             folder.display()
         );
     }
-    let rows = backups.iter().map(|ranked| backup_row(&ranked.backup, ranked.is_order_unknown));
+    let rows = backups.iter().map(backup_row);
     let text = format_table(&COLUMNS, rows);
-    let listed = Vec::from_iter(backups.iter().map(|ranked| backup_json(&ranked.backup)));
+    let listed = Vec::from_iter(backups.iter().map(backup_json));
     Ok(output.write_text_or_json(text.trim_end(), json!({"backups": listed}))?)
 }
 
@@ -41,19 +41,18 @@ pub(super) fn print_backup(folder: &Path, output: OutputFormat) -> Result<(), Fa
         ("TAKEN", backup.manifest.taken.clone()),
         ("ENCRYPTED", if is_encrypted { "yes" } else { "no" }.to_owned()),
     ];
-    let fields = COLUMNS.into_iter().zip(backup_row(&backup, false)).chain(details);
+    let fields = COLUMNS.into_iter().zip(backup_row(&backup)).chain(details);
     let rows = Vec::from_iter(fields.map(|(name, value)| vec![name.to_lowercase(), value]));
     let mut json = backup_json(&backup);
     json["encrypted"] = is_encrypted.into();
     Ok(output.write_text_or_json(format_columns(&rows).trim_end(), json)?)
 }
 
-fn backup_row(backup: &BackupReport, is_order_unknown: bool) -> Vec<String> {
+fn backup_row(backup: &BackupReport) -> Vec<String> {
     let manifest = &backup.manifest;
-    let unnumbered = if is_order_unknown { "unknown" } else { "-" };
     vec![
         backup.folder.display().to_string(),
-        manifest.number().map_or_else(|| unnumbered.to_owned(), |number| number.to_string()),
+        manifest.number().map_or_else(|| "-".to_owned(), |number| number.to_string()),
         manifest.keys.to_string(),
         format_bytes(manifest.bytes.saturating_add(manifest.file_bytes().unwrap_or(0))),
         manifest.since.as_ref().map_or_else(|| "-".to_owned(), |since| since.folder.display().to_string()),

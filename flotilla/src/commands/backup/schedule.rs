@@ -1,18 +1,18 @@
-//! `flotilla backup schedule`, and how a scheduled backup follows its parent node.
+//! `flotilla backup schedule`, and all of `flotilla restore-point schedule` but its help.
 
+use crate::commands::admin::connector::command_context;
 use crate::commands::admin::{self, AdminConnectionArgs, EXIT_CODES};
 use crate::commands::backup_error::into_failure;
-use crate::commands::status::backups::describe_backups;
+use crate::commands::observer::TerminalObserver;
+use crate::commands::status::backups::describe_schedule;
 use common::time::TimeForm;
 use common::units::parse_duration;
-use flotilla_backup::bucket_name;
-use kvserver::service::{BackupScheduleJson, BackupStatusJson};
-use rustix::process::{Signal, getpid, kill_process};
-use serde_json::{Value, json};
+use flotilla_backup::{bucket_name, warn_of_missing_recovery_key};
+use kvserver::service::{BackupScheduleJson, RetentionJson, ScheduleStatusJson};
+use serde_json::json;
 use service_cli::arguments::{read_time_argument, to_millis};
 use service_cli::{Failure, RouteCall};
-use shardctrler::BackupSchedule;
-use std::io;
+use shardctrler::{Retention, ScheduleKind};
 use std::path::Path;
 
 const DAY_MS: u64 = 86_400_000;
@@ -40,23 +40,17 @@ enum BackupScheduleCommand {
         after_long_help = "Examples:\n  flotilla backup schedule create s3://backups/flotilla --every 6h --keep 28\n  flotilla backup schedule set --at 04:00"
     )]
     Create {
-        /// s3://BUCKET/PATH, or an absolute path on the nodes; a new schedule needs it. The backups go to a subfolder named after
-        /// the cluster's id
-        destination: Option<String>,
+        #[command(flatten)]
+        fields: ScheduleFieldArgs,
         /// The time between backups: 30m, 6h, 1d [default for a new schedule: 1d]
         #[arg(long, value_name = "TIME", value_parser = parse_interval_ms)]
         every: Option<u64>,
         /// The time of day from which the intervals count; local time unless it names a zone [default for a new schedule: 03:00 UTC]
         #[arg(long, value_name = "HH:MM", value_parser = parse_time_of_day_ms)]
         at: Option<u64>,
-        /// Keep this many backups, and those that they build on [default for a new schedule: 7]
-        #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
-        keep: Option<u32>,
-        #[command(flatten)]
-        files: ScheduledFilesArgs,
-        /// Do not ask before earlier backups are deleted
-        #[arg(long)]
-        yes: bool,
+        /// Which backups stay, with those that they build on: a count, or tiers such as 1d:7d,7d:90d [default for a new schedule: 7]
+        #[arg(long, value_name = "RULE")]
+        keep: Option<Retention>,
     },
     /// Stop taking backups; the existing ones stay
     #[command(visible_alias = "remove")]
@@ -66,67 +60,79 @@ enum BackupScheduleCommand {
 
 // A doc comment would replace the command's own help.
 #[derive(Debug, clap::Args)]
-pub(crate) struct ScheduledFilesArgs {
+pub(crate) struct ScheduleFieldArgs {
+    /// s3://BUCKET/PATH, or an absolute path that the nodes share; a new schedule needs it. They write to a subfolder named after
+    /// the cluster's id
+    destination: Option<String>,
     /// Leave out buckets, files, topics, logs and metrics
     #[arg(long)]
     without_files: bool,
     /// Include them, as a new schedule does by default
     #[arg(long, conflicts_with = "without_files")]
     with_files: bool,
-}
-
-impl ScheduledFilesArgs {
-    /// `None` if neither flag is given.
-    pub(crate) fn without_files(&self) -> Option<bool> {
-        (self.without_files || self.with_files).then_some(self.without_files)
-    }
-}
-
-/// A request that changes those of `fields` that are not null. Earlier releases refuse a null.
-pub(crate) fn schedule_update(path: &str, mut fields: Value) -> RouteCall {
-    if let Some(fields) = fields.as_object_mut() {
-        fields.retain(|_, value| !value.is_null());
-    }
-    RouteCall::put(path, fields)
+    /// Do not ask before earlier backups or points are deleted
+    #[arg(long)]
+    yes: bool,
 }
 
 pub(super) async fn run_schedule_command(
     BackupScheduleArgs { admin, command }: &BackupScheduleArgs,
 ) -> Result<(), Failure> {
+    let kind = ScheduleKind::Backups;
     match command {
-        None | Some(BackupScheduleCommand::Show) => {
-            let text = |status: &BackupStatusJson| {
-                describe_backups(status)
-                    + if status.schedule.is_none() { "backup schedule: none\n" } else { "" }
-            };
-            admin::request_and_print(admin, RouteCall::get(BackupStatusJson::PATH), text).await
-        }
-        Some(BackupScheduleCommand::Create { destination, every, at, keep, files, yes }) => {
-            destination.as_deref().map_or(Ok(()), check_destination_address)?;
-            let body = json!({
-                "destination": destination, "interval_ms": every, "offset_ms": at, "keep": keep, "without_files": files.without_files(),
-            });
+        None | Some(BackupScheduleCommand::Show) => show_schedule(admin, kind).await,
+        Some(BackupScheduleCommand::Create { fields, every, at, keep }) => {
             let done = "backups are scheduled; `flotilla backup schedule` shows whether they succeed";
-            admin::request_map_change(
-                admin,
-                schedule_update(BackupScheduleJson::PATH, body).confirmed(*yes),
-                done,
-            )
-            .await
+            set_schedule(admin, kind, fields, (*every, *at, keep.as_ref()), done).await
         }
-        Some(BackupScheduleCommand::Delete) => {
-            admin::request_map_change(
-                admin,
-                RouteCall::delete(BackupScheduleJson::PATH),
-                "no backups are scheduled",
-            )
-            .await
-        }
+        Some(BackupScheduleCommand::Delete) => delete_schedule(admin, kind).await,
     }
 }
 
+pub(crate) async fn show_schedule(admin: &AdminConnectionArgs, kind: ScheduleKind) -> Result<(), Failure> {
+    let text = |status: &ScheduleStatusJson| {
+        let none = status.schedule.is_none().then(|| format!("{} schedule: none\n", kind.noun()));
+        describe_schedule(status) + &none.unwrap_or_default()
+    };
+    admin::request_and_print(admin, RouteCall::get(ScheduleStatusJson::path(kind)), text).await
+}
+
+/// Changes what is named, and prints `done`.
+pub(crate) async fn set_schedule(
+    admin: &AdminConnectionArgs,
+    kind: ScheduleKind,
+    ScheduleFieldArgs { destination, without_files, with_files, yes }: &ScheduleFieldArgs,
+    (interval_ms, offset_ms, keep): (Option<u64>, Option<u64>, Option<&Retention>),
+    done: &str,
+) -> Result<(), Failure> {
+    destination.as_deref().map_or(Ok(()), check_destination_address)?;
+    let mut body = json!({
+        "destination": destination, "interval_ms": interval_ms, "offset_ms": offset_ms,
+        "keep": keep.map(|rule| RetentionJson::from(rule.to_string())),
+        "without_files": (*without_files || *with_files).then_some(without_files),
+    });
+    // Earlier releases refuse a null.
+    body.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, value| !value.is_null()));
+    admin::request_map_change(
+        admin,
+        RouteCall::put(BackupScheduleJson::path(kind), body).confirmed(*yes),
+        done,
+    )
+    .await?;
+    let context = command_context(&admin.nodes, TerminalObserver::default());
+    if let Err(why) = warn_of_missing_recovery_key(&context).await {
+        tracing::warn!("cannot tell whether the cluster has a recovery key: {why}");
+    }
+    Ok(())
+}
+
+pub(crate) async fn delete_schedule(admin: &AdminConnectionArgs, kind: ScheduleKind) -> Result<(), Failure> {
+    let done = format!("no {}s are scheduled", kind.noun());
+    admin::request_map_change(admin, RouteCall::delete(BackupScheduleJson::path(kind)), &done).await
+}
+
 /// Checks that `destination` means the same on every node.
-pub(crate) fn check_destination_address(destination: &str) -> Result<(), Failure> {
+fn check_destination_address(destination: &str) -> Result<(), Failure> {
     if bucket_name(Path::new(destination)).map_err(into_failure)?.is_none() && !destination.starts_with('/') {
         return Err(Failure::Usage(format!(
             "the nodes write the backups, so the path must be absolute: {destination}"
@@ -135,26 +141,10 @@ pub(crate) fn check_destination_address(destination: &str) -> Result<(), Failure
     Ok(())
 }
 
-/// Makes this process yield to the node that started it. The kernel kills it first when memory runs out, and it gets SIGTERM once
-/// the node closes its standard input, or dies.
-pub(crate) fn terminate_with_parent() -> Result<(), Failure> {
-    // It has inherited the node's protection. Any process may raise its own score.
-    if let Err(error) = std::fs::write("/proc/self/oom_score_adj", "1000") {
-        tracing::warn!(%error, "if memory runs out, the kernel may kill the node instead of its backup");
-    }
-    let watch = || {
-        let closed = io::copy(&mut io::stdin(), &mut io::sink());
-        let signalled = kill_process(getpid(), Signal::TERM);
-        tracing::debug!(?closed, ?signalled, "the node has cancelled the backup");
-    };
-    let thread = std::thread::Builder::new().name("parent-watch".into()).spawn(watch);
-    thread.map(drop).map_err(|error| Failure::Failed(format!("cannot start a thread: {error}")))
-}
-
 pub(crate) fn parse_interval_ms(text: &str) -> Result<u64, String> {
     // `--every 24` is not meant as seconds.
     let ms = Some(to_millis(parse_duration(text)?)).filter(|_| text.ends_with(char::is_alphabetic));
-    ms.filter(|ms| BackupSchedule::INTERVAL_MS.contains(ms))
+    ms.filter(|ms| ScheduleKind::Backups.interval_ms_range().contains(ms))
         .ok_or_else(|| "expected 1s to 366d, with its unit".to_owned())
 }
 

@@ -1,7 +1,7 @@
 //! `flotilla restore-point list`.
 
 use crate::commands::admin::connector::command_context;
-use crate::commands::backup::schedule::terminate_with_parent;
+use crate::commands::backup::parent::terminate_with_parent;
 use crate::commands::backup::storage::resolve_address;
 use crate::commands::backup_error::into_failure;
 use crate::commands::observer::TerminalObserver;

@@ -2,7 +2,7 @@
 //!
 //! It takes the flags of `flotilla restore`, so that the two cannot disagree, but no flag makes it write.
 
-use crate::commands::backup::schedule::terminate_with_parent;
+use crate::commands::backup::parent::terminate_with_parent;
 use crate::commands::change_output::summarize_changes;
 use crate::commands::restore::RestoreArgs;
 use service_cli::Failure;

@@ -1,34 +1,28 @@
 //! `flotilla restore-point record`, in the foreground or as the child of a node.
 
-use super::arguments::PointPolicyArgs;
 use crate::commands::admin::connector::command_context;
 use crate::commands::backup::NodeDiskArgs;
-use crate::commands::backup::schedule::terminate_with_parent;
+use crate::commands::backup::parent::{ParentObserver, send_to_parent, terminate_with_parent};
+use crate::commands::backup::schedule::parse_interval_ms;
 use crate::commands::backup::storage::StorageArgs;
 use crate::commands::backup_error::{from_failure, into_failure};
 use crate::commands::interruption::{interruptible, run_until_signal};
 use crate::commands::observer::TerminalObserver;
-use crate::server::backup_runner::{DAMAGED_EXIT_CODE, RecorderMessage};
+use crate::server::backup_runner::{DAMAGED_EXIT_CODE, RunnerMessage};
 use flotilla_backup::{
-    Context, Error, Observer, Progress, Question, RecordedPoint, RecorderEvent, RecorderOptions, Stage,
-    find_recording_folder, good_point_record, probe_recorder, read_folder_retention, record_points,
-    report_point_attempt,
+    Context, Error, RecordedPoint, RecorderEvent, RecorderOptions, find_recording_folder, good_point_record,
+    probe_recorder, read_folder_retention, record_points, report_point_attempt,
 };
-use futures_util::future::LocalBoxFuture;
 use serde_json::json;
 use service_cli::arguments::to_millis;
-use service_cli::output::{OutputFormat, write_line};
+use service_cli::output::OutputFormat;
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::format_bytes;
 use service_cli::{Failure, NodesFlag, ShutdownSignal, confirm_loss};
-use shardctrler::BackupRecord;
-use std::cell::Cell;
+use shardctrler::{BackupRecord, Retention, ScheduleKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::Instant;
-
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 const POINTS_STAY: &str = ", the recorded points stay";
 
@@ -51,8 +45,15 @@ type LastAttempt = Option<Result<BackupRecord, String>>;
 pub(super) struct RecordArgs {
     /// The folder of points, or s3://BUCKET/PATH
     destination: PathBuf,
-    #[command(flatten)]
-    policy: PointPolicyArgs,
+    /// The time between points: 10s, 1m, 1h
+    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = parse_point_interval_ms)]
+    every: u64,
+    /// Which points stay: a count, or tiers [default: the folder's last rule; in a new folder, all:2h,1h:2d,1d:14d]
+    #[arg(long, value_name = "RULE")]
+    keep: Option<Retention>,
+    /// Leave out buckets, files, topics, logs and metrics
+    #[arg(long)]
+    without_files: bool,
     /// Stop after this many points
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
@@ -93,10 +94,10 @@ pub(super) async fn run(args: &RecordArgs) -> Result<(), Failure> {
     }
     let options = RecorderOptions {
         folder,
-        interval: Duration::from_millis(args.policy.every),
-        retention: args.policy.keep.clone(),
+        interval: Duration::from_millis(args.every),
+        retention: args.keep.clone(),
         count: args.count,
-        without_files: args.policy.without_files,
+        without_files: args.without_files,
         node_disk,
     };
     if args.probe {
@@ -111,6 +112,13 @@ pub(super) async fn run(args: &RecordArgs) -> Result<(), Failure> {
         }
         record_in_foreground(&context, &options, args.output, &mut signals).await
     }
+}
+
+pub(super) fn parse_point_interval_ms(text: &str) -> Result<u64, String> {
+    let ms = parse_interval_ms(text)
+        .ok()
+        .filter(|ms| ScheduleKind::RestorePoints.interval_ms_range().contains(ms));
+    ms.ok_or_else(|| "expected 1s to 1d, with its unit".to_owned())
 }
 
 /// Asks if `--keep` removes points that the folder's rule keeps.
@@ -205,62 +213,12 @@ fn print_point(point: &RecordedPoint, output: OutputFormat) -> std::io::Result<(
     output.write_text_or_json(text, json)
 }
 
-fn to_message(options: &RecorderOptions, event: RecorderEvent) -> RecorderMessage {
+fn to_message(options: &RecorderOptions, event: RecorderEvent) -> RunnerMessage {
     match event {
         RecorderEvent::Recorded(point) => match good_point_record(options, &point) {
-            Ok(BackupRecord { taken_ms, location, .. }) => RecorderMessage::Point { taken_ms, location },
-            Err(damage) => RecorderMessage::Damage(damage),
+            Ok(BackupRecord { taken_ms, location, .. }) => RunnerMessage::Point { taken_ms, location },
+            Err(damage) => RunnerMessage::Damage(damage),
         },
-        RecorderEvent::Failed(error) => RecorderMessage::Failure(into_failure(error).to_string()),
+        RecorderEvent::Failed(error) => RunnerMessage::Failure(into_failure(error).to_string()),
     }
-}
-
-fn send_to_parent(message: &RecorderMessage) {
-    // A node that has stopped reading has also closed standard input, which ends this process.
-    if let Err(error) = write_line(&json!(message).to_string()) {
-        tracing::debug!(%error, "cannot write to the node");
-    }
-}
-
-/// Sends progress to the node, which thereby tells a long point from a hang.
-struct ParentObserver {
-    /// Probes recur, and their warnings would fill the node's log.
-    is_quiet: bool,
-}
-
-impl Observer for ParentObserver {
-    fn begin_stage(&self, _: Stage) -> Box<dyn Progress> {
-        send_to_parent(&RecorderMessage::Progress);
-        Box::new(ParentProgress { sent_at: Cell::new(Instant::now()) })
-    }
-
-    fn warn(&self, message: &str) {
-        if !self.is_quiet {
-            tracing::warn!("{message}");
-        }
-    }
-
-    fn note(&self, lines: &str) {
-        lines.lines().for_each(|line| self.warn(line));
-    }
-
-    fn confirm<'a>(&'a self, _: Question<'a>) -> LocalBoxFuture<'a, Result<(), Error>> {
-        Box::pin(async { Err(Error::Failed("a node cannot confirm a loss of data".to_owned())) })
-    }
-}
-
-struct ParentProgress {
-    sent_at: Cell<Instant>,
-}
-
-impl Progress for ParentProgress {
-    /// A step counts even if it wrote nothing, as most do in a comparison with the chain.
-    fn advance(&self, _: u64) {
-        if self.sent_at.get().elapsed() >= PROGRESS_INTERVAL {
-            self.sent_at.set(Instant::now());
-            send_to_parent(&RecorderMessage::Progress);
-        }
-    }
-
-    fn set_remaining(&self, _: u64) {}
 }

@@ -1,6 +1,6 @@
 //! Prints a cluster's health for `flotilla status`, as tables or JSON. `top` shares its words for groups.
 
-use super::backups::{describe_backups, describe_restore_points};
+use super::backups::describe_schedule;
 use super::chunk_storage;
 use super::leader_zone::LeaderZoneStatus;
 use super::request_memory::{self, RequestMemoryStatus};
@@ -14,7 +14,7 @@ use cluster_health::ValueStorageStatus;
 use cluster_health::status::{MoveStatus, NodeStatus};
 use cluster_health::{ClusterHealth, GroupAvailability, GroupHealth, ReplicaDamageReport, ResourceShortage};
 use common::sort::SortIndirect;
-use kvserver::service::{BackupStatusJson, RestorePointStatusJson, SpaceJson};
+use kvserver::service::{ScheduleStatusJson, SpaceJson};
 use serde::Serialize;
 use service_cli::terminal::{format_bytes, format_duration_ms, format_table};
 use service_host::chunks::ReleasedBlobs;
@@ -39,9 +39,9 @@ pub(super) struct ClusterStatusSummary {
     pub(super) tolerance: Option<FailureTolerance>,
     /// `None` on an earlier release.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) backups: Option<BackupStatusJson>,
+    pub(super) backups: Option<ScheduleStatusJson>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) restore_points: Option<RestorePointStatusJson>,
+    pub(super) restore_points: Option<ScheduleStatusJson>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) leader_zone: Option<LeaderZoneStatus>,
     /// The moves in progress, by shard, as reported by the nodes that drive them.
@@ -115,8 +115,7 @@ impl ClusterStatusSummary {
         let mut text =
             format!("cluster {}{id}\n\n{nodes}{words}\n{}", self.cluster, groups_table(&self.health));
         text.extend(self.tolerance.iter().map(|tolerance| format!("{tolerance}\n")));
-        text.extend(self.backups.iter().map(describe_backups));
-        text.extend(self.restore_points.iter().map(describe_restore_points));
+        text.extend(self.backups.iter().chain(&self.restore_points).map(describe_schedule));
         text.extend(self.leader_zone.iter().map(|zone| format!("{zone}\n")));
         if self.spaces.len() > 1 {
             text += &format!("\n{}", crate::commands::space::format_spaces(&self.spaces));

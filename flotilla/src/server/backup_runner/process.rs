@@ -1,24 +1,20 @@
-//! Runs `flotilla backup` as a child of the node: at a lower priority, and with memory and failures of its own.
+//! The commands that a node runs as its children: at a lower priority, and with memory and failures of their own.
 
 use crate::server::config::{BackupConfig, Config};
 use crate::server::reexec::own_program;
 use flotilla_backup::{PASSPHRASE_FILE_VARIABLE, PASSPHRASE_VARIABLE, node_free_bytes_min};
 use kvserver::NodeApi;
 use proto::NodeId;
-use serde_json::Value;
 use service_cli::ConnectionAdvice;
-use shardctrler::{BackupSchedule, BackupState};
+use shardctrler::TEXT_CHARS_MAX;
 use std::path::{Path, PathBuf};
-use std::process::{Output, Stdio};
+use std::process::Stdio;
 use std::sync::Arc;
 use tls::Tls;
 use tokio::process::Command;
 
 /// The exit code for a backup that restores, but with damaged items or missing shards.
 pub(crate) const DAMAGED_EXIT_CODE: u8 = 3;
-
-/// A backup with a gap counts as that of its period. So this many attempts, about 20 minutes, wait for the nodes that have a chunk.
-const CHUNK_ATTEMPTS_MAX: u32 = 10;
 
 /// What a node passes to its backups.
 #[derive(Clone)]
@@ -29,14 +25,6 @@ pub(crate) struct BackupLauncher {
     tls: Arc<Tls>,
 }
 
-/// How a run ended. It may have both a backup and an error, as when old backups cannot be deleted.
-pub(super) struct BackupOutcome {
-    /// The backup that it wrote.
-    pub(super) location: Option<String>,
-    pub(super) is_damaged: bool,
-    pub(super) error: Option<String>,
-}
-
 impl BackupLauncher {
     pub(crate) fn new(config: &Config, tls: Arc<Tls>) -> Self {
         Self {
@@ -45,31 +33,6 @@ impl BackupLauncher {
             chunk_reserve_bytes: config.chunks.reserve_bytes,
             tls,
         }
-    }
-
-    /// Takes one backup. If the future is dropped or the node dies, the child's standard input closes, and it cleans up and exits.
-    pub(super) async fn run_backup_process(
-        &self,
-        state: &BackupState,
-        schedule: &BackupSchedule,
-        node: NodeId,
-        api: &dyn NodeApi,
-    ) -> Result<BackupOutcome, String> {
-        let failed = |error| format!("cannot run `flotilla backup`: {error}");
-        let (mut command, folder) = self.build_command(&["backup"], &schedule.destination, node, api)?;
-        command.args(["--dated", "--since=last", "--keep", &schedule.keep.to_string()]);
-        command.args(schedule.without_files.then_some("--without-files"));
-        command.args((state.failures < CHUNK_ATTEMPTS_MAX).then_some("--needs-all-chunks"));
-        let has_used_folder = state.completed.is_some()
-            || state.last_good.as_ref().is_some_and(|good| Path::new(&good.location).starts_with(&folder));
-        command.args(has_used_folder.then_some("--expect-folder"));
-        let mut child = command.spawn().map_err(failed)?;
-        let _stdin = child.stdin.take();
-        let output = child.wait_with_output().await.map_err(failed)?;
-        for line in reword_for_node(&output.stderr).lines() {
-            tracing::warn!(%node, "scheduled backup: {line}");
-        }
-        Ok(BackupOutcome::from_output(&output))
     }
 
     /// The command with these `arguments` and this node's settings, and the folder in `destination` that it writes to.
@@ -135,21 +98,6 @@ impl BackupLauncher {
     }
 }
 
-impl BackupOutcome {
-    pub(super) fn failed(error: String) -> Self {
-        Self { location: None, is_damaged: false, error: Some(error) }
-    }
-
-    fn from_output(Output { status, stdout, stderr }: &Output) -> Self {
-        let (summary, stderr) =
-            (serde_json::from_slice::<Value>(stdout).unwrap_or_default(), reword_for_node(stderr));
-        let location = summary["folder"].as_str().map(str::to_owned);
-        let error = (!status.success() || location.is_none())
-            .then(|| find_error(&stderr).unwrap_or_else(|| format!("`flotilla backup` ended with {status}")));
-        Self { location, is_damaged: status.code() == Some(DAMAGED_EXIT_CODE.into()), error }
-    }
-}
-
 /// An empty path is a setting that is not set.
 pub(super) fn add_file_flag(command: &mut Command, flag: &str, file: &Path) {
     if !file.as_os_str().is_empty() {
@@ -161,7 +109,7 @@ pub(super) fn add_file_flag(command: &mut Command, flag: &str, file: &Path) {
 pub(super) fn find_error(stderr: &str) -> Option<String> {
     let why =
         stderr.lines().find_map(|line| line.strip_prefix("flotilla: ").or(line.strip_prefix("error: ")))?;
-    Some(why.chars().take(BackupState::TEXT_CHARS_MAX).collect())
+    Some(why.chars().take(TEXT_CHARS_MAX).collect())
 }
 
 /// The child advises its own flag, which an operator can set only through the node's setting.
@@ -180,8 +128,7 @@ mod tests {
         let refusal =
             client::Error::Rejected { code: client::Code::Unauthorized, message: "no token".into() };
         let stderr = format!("flotilla: {}\n", service_cli::Failure::from(refusal)).into_bytes();
-        let output = Output { status: Default::default(), stdout: Vec::new(), stderr };
-        let error = BackupOutcome::from_output(&output).error.unwrap();
+        let error = find_error(&reword_for_node(&stderr)).unwrap();
         assert!(error.contains("backup.token_file") && !error.contains("--token-file"), "{error}");
     }
 }

@@ -5,7 +5,7 @@
 
 use super::process::{BackupLauncher, add_file_flag};
 use super::reader_process::ChildSlot;
-use super::turns::CONTROLLER_TIMEOUT;
+use super::supervisor::CONTROLLER_TIMEOUT;
 use common::units::format_bytes;
 use futures_util::future::BoxFuture;
 use kvserver::NodeApi;
@@ -15,6 +15,7 @@ use service_cli::escape::shell_quote;
 use service_host::backup_reader::{
     BackupReader, RestoreChangeSummary, RestorePointSummary, RestorePreviewRequest,
 };
+use shardctrler::ScheduleKind;
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -48,20 +49,16 @@ impl ChildBackupReader {
         if !self.is_enabled() {
             return Err("this node has backup.enabled = false".to_owned());
         }
-        let state = self.node.fetch_restore_points(Instant::now() + CONTROLLER_TIMEOUT).await;
-        let destination = match state.map_err(|error| format!("cannot read the schedule: {error}"))?.schedule
-        {
-            Some(schedule) => schedule.destination,
-            None => {
-                self.node
-                    .attributes()
-                    .backups
-                    .schedule
-                    .clone()
-                    .ok_or("the cluster has no schedule; `flotilla restore --dry-run` reads other points")?
-                    .destination
-            }
-        };
+        let points = self
+            .node
+            .fetch_schedule_state(ScheduleKind::RestorePoints, Instant::now() + CONTROLLER_TIMEOUT)
+            .await;
+        let points = points.map_err(|error| format!("cannot read the schedule: {error}"))?;
+        let schedule =
+            points.schedule.or_else(|| self.node.known_schedule_state(ScheduleKind::Backups).schedule);
+        let destination = schedule
+            .ok_or("the cluster has no schedule; `flotilla restore --dry-run` reads other points")?
+            .destination;
         let (mut command, _) = self.launcher.build_base_command(
             &["restore-point", subcommand],
             &destination,

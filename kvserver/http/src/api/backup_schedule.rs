@@ -1,4 +1,4 @@
-//! `/v1/cluster/backups`: the backup schedule, and the record of the last good backup.
+//! `/v1/cluster/backups` and `/v1/cluster/restore-points`: the two schedules, and their status.
 
 use crate::api::controller::{self, MapChangeOptions, map_change_doc};
 use crate::api::parameters::TIMEOUT;
@@ -6,209 +6,161 @@ use crate::http::context::RequestContext;
 use crate::http::json::json_response;
 use crate::http::problem::from_controller_error;
 use crate::http::response::Response;
-use crate::http::route::{DELETE, GET_AND_HEAD, POST, PUT, Route, limited_handler, unlimited_handler};
-use crate::json_integer::{deserialize_integer, deserialize_optional_integer};
-use crate::service::{BackupScheduleJson, BackupStatusJson};
+use crate::http::route::{DELETE, GET_AND_HEAD, PUT, Route, limited_handler, unlimited_handler};
+use crate::json_integer::deserialize_optional_integer;
+use crate::service::{BackupScheduleJson, RetentionJson, ScheduleStatusJson};
 use common::units::format_duration_ms;
-use http_routes::RoutePermission::{Anything, Cluster};
+use http_routes::RoutePermission::Cluster;
 use http_routes::{BodyContentDoc, CONFIRM, Problem, ResponseDoc, RouteDoc};
 use proto::{ControllerError, Right};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use shardctrler::{BackupChange, BackupRecord, BackupSchedule, BackupState, ClusterChange};
+use shardctrler::{BackupSchedule, Retention, ScheduleKind, ScheduleState, TEXT_CHARS_MAX};
+use std::time::Duration;
+use tokio::time::Instant;
 
-const HOUR_MS: u64 = 3_600_000;
-
-const INTERVAL_MS_DEFAULT: u64 = 24 * HOUR_MS;
-const OFFSET_MS_DEFAULT: u64 = 3 * HOUR_MS;
-const KEEP_DEFAULT: u32 = 7;
+/// Short, because operators need the destination most when the controller is down.
+const FETCH_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) fn routes() -> Vec<Route> {
-    let (status, schedule) = (BackupStatusJson::PATH, BackupScheduleJson::PATH);
+    let mut routes = schedule_routes::<0>([
+        ("getBackups", "Show the backup schedule and the last good backup"),
+        ("setBackupSchedule", "Create or change the backup schedule"),
+        ("removeBackupSchedule", "Remove the backup schedule"),
+    ]);
+    routes.extend(schedule_routes::<1>([
+        ("getRestorePoints", "Show the schedule of restore points and the last point"),
+        ("setRestorePointSchedule", "Create or change the schedule of restore points"),
+        ("removeRestorePointSchedule", "Remove the schedule of restore points"),
+    ]));
+    routes
+}
+
+/// `KIND` is an index into [`ScheduleKind::ALL`], because a handler is a plain function.
+fn schedule_routes<const KIND: usize>([get, set, remove]: [(&'static str, &'static str); 3]) -> Vec<Route> {
+    let kind = ScheduleKind::ALL[KIND];
+    let (status, schedule) = (ScheduleStatusJson::path(kind), BackupScheduleJson::path(kind));
     vec![
-        Route::new(GET_AND_HEAD, status, Cluster(Right::Read), unlimited_handler(get_status)).with_doc(
-            RouteDoc::new("getBackups", "Show the backup schedule and the last good backup")
-                .with_parameters(&[TIMEOUT])
-                .with_responses(&[ResponseDoc::json::<BackupStatusJson>(200, "As far as this node knows.")]),
-        ),
-        // The handler checks more.
-        Route::new(POST, status, Anything(Right::Read), limited_handler(record_backup)).with_doc(
-            map_change_doc("recordBackup", "Record a good backup")
-                .with_details("`flotilla backup` sends it. It needs the role `backup` or `admin`.")
-                .with_required_body(BodyContentDoc::json_request_body::<BackupRecordJson>()),
-        ),
-        Route::new(PUT, schedule, Cluster(Right::Admin), limited_handler(set_schedule)).with_doc(
-            map_change_doc("setBackupSchedule", "Create or change the backup schedule")
+        Route::new(GET_AND_HEAD, status, Cluster(Right::Read), unlimited_handler(get_status::<KIND>))
+            .with_doc(RouteDoc::new(get.0, get.1).with_parameters(&[TIMEOUT]).with_responses(&[
+                ResponseDoc::json::<ScheduleStatusJson>(200, "As far as this node knows."),
+            ])),
+        Route::new(PUT, schedule, Cluster(Right::Admin), limited_handler(set_schedule::<KIND>)).with_doc(
+            map_change_doc(set.0, set.1)
                 .with_details(
-                    "A new or changed schedule takes its first backup at once. A change that keeps fewer backups, or \
-                     keeps them for less time, needs `confirm`.",
+                    "A new or changed schedule starts at once. A change that may keep less needs `confirm`.",
                 )
                 .with_parameters(&[CONFIRM])
-                .with_required_body(BodyContentDoc::json_request_body::<BackupScheduleRequestJson>()),
+                .with_required_body(BodyContentDoc::json_request_body::<ScheduleRequestJson>()),
         ),
-        Route::new(DELETE, schedule, Cluster(Right::Admin), limited_handler(remove_schedule))
-            .with_doc(map_change_doc("removeBackupSchedule", "Remove the backup schedule")),
+        Route::new(DELETE, schedule, Cluster(Right::Admin), limited_handler(remove_schedule::<KIND>))
+            .with_doc(map_change_doc(remove.0, remove.1)),
     ]
 }
 
-/// The fields to change. One that is omitted stays as it is, or has its default in a new schedule.
+/// The fields to change. One that is omitted or null stays as it is, or has its default in a new schedule.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "BackupScheduleRequest")]
-struct BackupScheduleRequestJson {
-    /// An absolute path or an `s3://` address; a new schedule needs it. The backups go to a subfolder named after the cluster's id.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "String", length(max = BackupState::TEXT_CHARS_MAX), regex(pattern = "^(/|s3://)"))]
+struct ScheduleRequestJson {
+    /// An absolute path or an `s3://` address; a new schedule needs it. The nodes write to a subfolder named after the cluster's id.
+    #[schemars(length(max = TEXT_CHARS_MAX), regex(pattern = "^(/|s3://)"))]
     destination: Option<String>,
-    /// The time between two backups; default a day.
-    #[serde(
-        default,
-        deserialize_with = "deserialize_optional_integer",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schemars(with = "u64", range(min = *BackupSchedule::INTERVAL_MS.start(), max = *BackupSchedule::INTERVAL_MS.end()))]
+    /// The time between two backups, by default a day; or between two restore points, by default a minute and at most a day.
+    #[serde(default, deserialize_with = "deserialize_optional_integer")]
+    #[schemars(range(min = 1_000, max = *ScheduleKind::Backups.interval_ms_range().end()))]
     interval_ms: Option<u64>,
-    /// Backups are due this long after each multiple of the interval since 1970; default three hours.
-    #[serde(
-        default,
-        deserialize_with = "deserialize_optional_integer",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schemars(with = "u64", range(max = u64::MAX))]
+    /// Backups are due this long after each multiple of the interval since 1970; default three hours. Restore points take none.
+    #[serde(default, deserialize_with = "deserialize_optional_integer")]
+    #[schemars(range(max = u64::MAX))]
     offset_ms: Option<u64>,
-    /// How many backups stay, besides those that they build on; default 7.
-    #[serde(
-        default,
-        deserialize_with = "deserialize_optional_integer",
-        skip_serializing_if = "Option::is_none"
-    )]
-    #[schemars(with = "u32", range(min = 1, max = u32::MAX))]
-    keep: Option<u32>,
-    /// Whether the backups leave out files, topics, logs and metrics; default false.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "bool")]
+    /// By default 7 for backups, and the folder's last rule for restore points.
+    keep: Option<RetentionJson>,
+    /// Whether to leave out files, topics, logs and metrics; default false.
     without_files: Option<bool>,
 }
 
-impl BackupScheduleRequestJson {
-    fn apply_to(&self, current: Option<&BackupSchedule>) -> Result<BackupSchedule, Problem> {
-        let mut schedule = current.cloned().unwrap_or_else(default_schedule);
-        schedule.destination =
-            choose_destination(self.destination.as_ref(), current.map(|it| &it.destination))?;
-        schedule.interval_ms = self.interval_ms.unwrap_or(schedule.interval_ms);
-        schedule.offset_ms = self.offset_ms.unwrap_or(schedule.offset_ms);
-        schedule.keep = self.keep.unwrap_or(schedule.keep);
-        schedule.without_files = self.without_files.unwrap_or(schedule.without_files);
-        schedule.validate().map_err(invalid_schedule)?;
+impl ScheduleRequestJson {
+    /// Refuses what the controller would, so that nobody is asked to confirm an invalid schedule.
+    fn apply_to(&self, state: &ScheduleState) -> Result<BackupSchedule, Problem> {
+        let invalid = |why: &str| from_controller_error(&ControllerError::Invalid { why: why.to_owned() });
+        let current =
+            state.schedule.clone().or_else(|| Some(state.kind.default_schedule(self.destination.clone()?)));
+        let current = current.ok_or_else(|| invalid("a new schedule needs a destination"))?;
+        let rule = self.keep.as_ref().map(|keep| keep.to_string().parse::<Retention>()).transpose();
+        let schedule = BackupSchedule {
+            destination: self.destination.clone().unwrap_or(current.destination),
+            interval_ms: self.interval_ms.unwrap_or(current.interval_ms),
+            offset_ms: self.offset_ms.unwrap_or(current.offset_ms),
+            keep: rule.map_err(|why| invalid(&why))?.map(|rule| rule.to_string()).or(current.keep),
+            without_files: self.without_files.unwrap_or(current.without_files),
+        };
+        schedule.validate(state.kind).map_err(invalid)?;
         Ok(schedule)
     }
-}
 
-fn default_schedule() -> BackupSchedule {
-    let mut schedule = BackupSchedule::default();
-    schedule.interval_ms = INTERVAL_MS_DEFAULT;
-    schedule.offset_ms = OFFSET_MS_DEFAULT;
-    schedule.keep = KEEP_DEFAULT;
-    schedule
-}
-
-/// The backups that `new` deletes sooner than the cluster's schedule would. Destinations are not compared, because two names may
-/// lead to one folder.
-fn describe_loss(state: &BackupState, new: &BackupSchedule) -> Option<String> {
-    let span_ms = |schedule: &BackupSchedule| schedule.interval_ms.saturating_mul(schedule.keep.into());
-    let BackupSchedule { destination, keep, .. } = new;
-    match &state.schedule {
-        Some(old) if *keep < old.keep => Some(format!(
-            "this deletes all but the latest {keep} backups in {destination}; the schedule keeps {}",
-            old.keep
-        )),
-        Some(old) if span_ms(new) < span_ms(old) => Some(format!(
-            "this deletes the backups in {destination} once they are {} old; the schedule keeps them for {}",
-            format_duration_ms(span_ms(new)),
-            format_duration_ms(span_ms(old))
-        )),
-        Some(_) => None,
-        // The cluster does not remember where a deleted schedule wrote, or how many backups it kept.
-        None => (state.version > 0 && state.last_good.is_some()).then(|| {
-            format!("this deletes all but the latest {keep} backups that an earlier schedule may have left in {destination}")
-        }),
+    /// For the audit log.
+    fn format_named_fields(&self) -> String {
+        let fields = [
+            self.interval_ms.map(|ms| format!(" every {ms} ms")),
+            self.keep.as_ref().map(|keep| format!(" keep {keep}")),
+            self.destination.as_ref().map(|destination| format!(" to {destination}")),
+        ];
+        Vec::from_iter(fields.into_iter().flatten()).join(",")
     }
 }
 
-/// The destination that a request names, or else that of the current schedule.
-pub(super) fn choose_destination(
-    named: Option<&String>,
-    current: Option<&String>,
-) -> Result<String, Problem> {
-    named.or(current).cloned().ok_or_else(|| invalid_schedule("a new schedule needs a destination"))
+/// What `new` may delete sooner than the present schedule would. Destinations are not compared, because two names may lead to one
+/// folder.
+fn describe_loss(state: &ScheduleState, new: &BackupSchedule) -> Option<String> {
+    let (rule, noun, destination) = (new.retention()?, state.kind.noun(), &new.destination);
+    let reason = match state.schedule.as_ref().and_then(|old| Some((old.retention()?, old.interval_ms))) {
+        Some((old, _)) if !rule.keeps_all_of(&old) => format!("the schedule keeps {old}"),
+        Some((old, interval_ms)) => {
+            let span_ms = new.interval_ms.saturating_mul(rule.count()?.into());
+            let old_span_ms = interval_ms.saturating_mul(old.count()?.into());
+            return (span_ms < old_span_ms).then(|| {
+                format!(
+                    "this deletes the {noun}s in {destination} once they are {} old; the schedule keeps them for {}",
+                    format_duration_ms(span_ms),
+                    format_duration_ms(old_span_ms)
+                )
+            });
+        }
+        // The cluster does not read the folder, and does not remember a deleted schedule.
+        None if state.has_history => "an earlier rule may have kept more".to_owned(),
+        None => return None,
+    };
+    Some(match rule.count() {
+        Some(count) => format!("this deletes all but the latest {count} {noun}s in {destination}; {reason}"),
+        None => format!("this deletes the {noun}s in {destination} that {rule} does not keep; {reason}"),
+    })
 }
 
-/// As the controller would refuse it, so that nobody is asked to confirm an invalid schedule.
-pub(super) fn invalid_schedule(why: &str) -> Problem {
-    from_controller_error(&ControllerError::Invalid { why: why.to_owned() })
+async fn get_status<const KIND: usize>(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let deadline = context.server.request_deadline(&context.parse_query()?)?;
+    let (node, kind) = (&context.server.service, ScheduleKind::ALL[KIND]);
+    let fetched = node.fetch_schedule_state(kind, deadline.min(Instant::now() + FETCH_TIMEOUT)).await;
+    let state = fetched.unwrap_or_else(|_| node.known_schedule_state(kind));
+    Ok(json_response(&ScheduleStatusJson::new(&state, node.encrypts_backups(), node.majority_time_ms())))
 }
 
-/// The fields that a request names, for the audit log.
-pub(super) fn format_named_fields(
-    interval_ms: Option<u64>,
-    keep: Option<String>,
-    destination: Option<&String>,
-) -> String {
-    let fields = [
-        interval_ms.map(|ms| format!(" every {ms} ms")),
-        keep.map(|keep| format!(" keep {keep}")),
-        destination.map(|destination| format!(" to {destination}")),
-    ];
-    Vec::from_iter(fields.into_iter().flatten()).join(",")
-}
-
-/// A backup that lacks nothing.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "BackupRecord")]
-struct BackupRecordJson {
-    /// The time of its snapshot, in milliseconds since 1970. A future time counts as the present.
-    #[serde(deserialize_with = "deserialize_integer")]
-    #[schemars(range(max = u64::MAX))]
-    taken_ms: u64,
-    /// Its folder or address.
-    location: String,
-}
-
-async fn get_status(context: RequestContext<'_>) -> Result<Response, Problem> {
-    context.server.request_deadline(&context.parse_query()?)?;
-    let node = &context.server.service;
-    Ok(json_response(&BackupStatusJson::new(
-        &node.attributes().backups,
-        node.encrypts_backups(),
-        node.majority_time_ms(),
-    )))
-}
-
-async fn record_backup(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    context.caller.check_may_back_up()?;
+async fn set_schedule<const KIND: usize>(mut context: RequestContext<'_>) -> Result<Response, Problem> {
     let changing = MapChangeOptions::from_context(&context)?;
-    let BackupRecordJson { taken_ms, location } = controller::parse_body(&mut context).await?;
-    let record = BackupRecord::new(taken_ms.min(context.server.service.majority_time_ms()), &location);
-    changing.send_cluster_change(ClusterChange::Backup(BackupChange::Record(record))).await
-}
-
-async fn set_schedule(mut context: RequestContext<'_>) -> Result<Response, Problem> {
-    let changing = MapChangeOptions::from_context(&context)?;
-    let request: BackupScheduleRequestJson = controller::parse_body(&mut context).await?;
-    let keep = request.keep.map(|count| count.to_string());
-    context.add_audit_detail(&format_named_fields(request.interval_ms, keep, request.destination.as_ref()));
+    let request: ScheduleRequestJson = controller::parse_body(&mut context).await?;
+    context.add_audit_detail(&request.format_named_fields());
     let now_ms = context.server.service.majority_time_ms();
     changing
         .update_attributes(&|attributes, confirmation| {
-            let schedule = request.apply_to(attributes.backups.schedule.as_ref())?;
-            confirmation.check(describe_loss(&attributes.backups, &schedule))?;
-            Ok(ClusterChange::Backup(BackupChange::Schedule { schedule: Some(schedule), now_ms }))
+            let state = attributes.schedule_state(ScheduleKind::ALL[KIND]);
+            let schedule = request.apply_to(&state)?;
+            confirmation.check(describe_loss(&state, &schedule))?;
+            Ok(state.kind.set_schedule(Some(schedule), now_ms))
         })
         .await
 }
 
-async fn remove_schedule(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let change = BackupChange::Schedule { schedule: None, now_ms: context.server.service.majority_time_ms() };
-    MapChangeOptions::from_context(&context)?.send_cluster_change(ClusterChange::Backup(change)).await
+async fn remove_schedule<const KIND: usize>(context: RequestContext<'_>) -> Result<Response, Problem> {
+    let change = ScheduleKind::ALL[KIND].set_schedule(None, context.server.service.majority_time_ms());
+    MapChangeOptions::from_context(&context)?.send_cluster_change(change).await
 }

@@ -40,7 +40,7 @@ fn confirming(refusal: &Value) -> String {
 fn race_with_keep(stand: &Stand, keep: u32) {
     let mut state = stand.fake.state.lock().unwrap();
     let mut schedule = state.controller.attributes().backups.schedule.clone();
-    schedule.as_mut().unwrap().keep = keep;
+    schedule.as_mut().unwrap().keep = Some(keep.to_string());
     state.racing_change = Some(ClusterChange::Backup(BackupChange::Schedule { schedule, now_ms: 0 }));
 }
 
@@ -104,6 +104,21 @@ async fn keeping_fewer_points_needs_confirmation() {
     ask(&stand, 200, &format!("DELETE {POINTS}/schedule"), Value::Null).await;
     confirming(&set(&stand, 409, POINTS, "", json!({"destination": "/q", "keep": "all:9d"})).await);
     set(&stand, 200, POINTS, "", json!({"destination": "/q"})).await;
+}
+
+/// Both schedules take a count and tiers. The two cannot be compared, so a change between them needs confirmation.
+#[tokio::test]
+async fn both_schedules_take_either_rule() {
+    let stand = stand().await;
+    for kind in [BACKUPS, POINTS] {
+        set(&stand, 200, kind, "", json!({"destination": "/b", "keep": "1d:7d,7d:90d"})).await;
+        assert_eq!(schedule(&stand, kind).await["keep"], "1d:7d,7d:90d");
+        let shown = set(&stand, 409, kind, "", json!({"keep": 500})).await;
+        set(&stand, 200, kind, &confirming(&shown), json!({"keep": "500"})).await;
+        assert_eq!(schedule(&stand, kind).await["keep"], 500);
+        confirming(&set(&stand, 409, kind, "", json!({"interval_ms": 1_000})).await);
+    }
+    set(&stand, 400, POINTS, "", json!({"offset_ms": 5})).await;
 }
 
 /// A caller's own secret ends with a rotation only if the request says so. The longest overlap leaves its expiry alone.

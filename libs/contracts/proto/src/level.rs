@@ -147,6 +147,9 @@ impl FormatLevel {
     /// The groups' list of users' spaces, in which a new key gets no version that an earlier key of its name has had.
     pub const UNIQUE_VERSIONS: Self = Self(6);
 
+    /// Tiers in the schedule of dated backups, and a count in that of restore points.
+    pub const SHARED_RETENTION: Self = Self(6);
+
     /// The highest that this build reads.
     pub const LATEST: Self = Self::OWN_SPACES;
 }

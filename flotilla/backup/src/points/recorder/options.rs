@@ -4,7 +4,7 @@ use crate::backup::node_disk::NodeDisk;
 use crate::error::Error;
 use crate::format::manifest::BackupManifest;
 use crate::store::path::BackupPath;
-use shardctrler::PointRetention;
+use shardctrler::Retention;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ pub struct RecorderOptions {
     /// From the start of one point to the start of the next.
     pub interval: Duration,
     /// Which old points stay; `None` for the rule of the folder's latest point, or else the default.
-    pub retention: Option<PointRetention>,
+    pub retention: Option<Retention>,
     /// After how many points to stop; `None` for never.
     pub count: Option<u64>,
     /// Whether to leave out buckets, files, topics, logs and metrics.
@@ -69,4 +69,4 @@ pub struct RecordedPoint {
 }
 
 pub(crate) const NO_RECOVERY_KEY_WARNING: &str = "chosen passwords, certificates for visitors and S3 keys will not work in a new cluster that is \
-    restored from these points: run `flotilla token recovery-key --to FILE` once with an admin's token, and keep that file apart from them";
+    restored from these backups or points: run `flotilla token recovery-key --to FILE` once with an admin's token, and keep that file apart from them";

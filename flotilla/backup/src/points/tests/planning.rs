@@ -2,10 +2,11 @@
 
 use crate::points::catalog::{CatalogPoint, PointSummary, index_of, link_points};
 use crate::points::compaction_plan::{CHAIN_TARGET, PointRewrite, plan_pruning, plan_shortening};
+use crate::retention::history::Coverage;
 use crate::store::point_name::{PointKey, PointName};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use shardctrler::PointRetention;
+use shardctrler::Retention;
 
 const FULL_BYTES: u64 = 1 << 40;
 
@@ -27,7 +28,7 @@ impl SimulatedFolder {
             base,
             recorded_ms: number * 60_000,
             stored_bytes: if base.is_some() { bytes } else { FULL_BYTES },
-            is_complete: true,
+            coverage: Coverage { is_complete: true, ..Coverage::default() },
             ..PointSummary::default()
         };
         self.points.push(CatalogPoint::new(PointName::new(number, 0).unwrap(), summary));
@@ -45,7 +46,7 @@ impl SimulatedFolder {
         link_points(&mut self.points);
     }
 
-    fn compact(&mut self, rule: &PointRetention) {
+    fn compact(&mut self, rule: &Retention) {
         let plan = plan_pruning(&self.points, rule);
         plan.rewrites.iter().for_each(|rewrite| self.rewrite_point(*rewrite));
         self.points.retain(|point| !plan.removals.contains(&point.name.key));
@@ -65,8 +66,9 @@ fn compaction_costs_in_proportion_to_the_changes() {
         (2, "all:20m,10m:4h,2h:1d", 1_440, 90, 8),
         (3, "all:4h", 240, 302, 70),
         (4, "1h:1d", 1_440, 95, 8),
+        (5, "241", 240, 302, 70),
     ] {
-        let (rule, mut random) = (rule.parse::<PointRetention>().unwrap(), StdRng::seed_from_u64(seed));
+        let (rule, mut random) = (rule.parse::<Retention>().unwrap(), StdRng::seed_from_u64(seed));
         let mut folder = SimulatedFolder::default();
         for minute in 0..4_400_u64 {
             folder.append_point(10_000_u64 << random.random_range(0..8_u32));

@@ -1,8 +1,8 @@
-//! Supervises `flotilla restore-point record` as a child of the node: reads its messages, and ends it if it hangs.
+//! Supervises `flotilla backup` or `flotilla restore-point record` as a child of the node: reads its messages, and ends it if it hangs.
 
 use super::process::{find_error, reword_for_node};
 use serde::{Deserialize, Serialize};
-use shardctrler::{BackupRecord, BackupState, RecorderReport};
+use shardctrler::{BackupRecord, RecorderReport, TEXT_CHARS_MAX};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 use tokio::process::{Child, Command};
@@ -18,16 +18,14 @@ const WARNINGS_MAX: u32 = 5;
 
 /// A line from the child to its node, which runs the same build.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum RecorderMessage {
+pub(crate) enum RunnerMessage {
     /// The attempt has advanced.
     Progress,
-    Point {
-        taken_ms: u64,
-        location: String,
-    },
+    /// A backup or point that lacks nothing.
+    Point { taken_ms: u64, location: String },
     /// The attempt has failed, and another will follow.
     Failure(String),
-    /// The point lacks something, which no other node would have either.
+    /// The backup or point lacks something, which no other node would have either.
     Damage(String),
 }
 
@@ -37,8 +35,9 @@ pub(super) async fn run_child(
     stall_timeouts: [Duration; 2],
     report: &watch::Sender<RecorderReport>,
 ) -> Result<(), String> {
-    let mut child = command.spawn().map_err(|error| format!("cannot start the recorder: {error}"))?;
-    let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).ok_or("the recorder has no pipes")?;
+    let mut child = command.spawn().map_err(|error| format!("cannot start the child process: {error}"))?;
+    let (stdout, stderr) =
+        child.stdout.take().zip(child.stderr.take()).ok_or("the child process has no pipes")?;
     let (sender, exit) = oneshot::channel();
     common::task::spawn(reap_child(child, sender));
     let messages = async {
@@ -47,7 +46,7 @@ pub(super) async fn run_child(
             .await
             .ok()
             .and_then(Result::ok)
-            .ok_or_else(|| "the recorder does not exit".to_owned())
+            .ok_or_else(|| "the child process does not exit".to_owned())
     };
     let (exit, error) = tokio::try_join!(messages, async { Ok(read_stderr(stderr).await) })?;
     exit.map_err(|status| error.unwrap_or(status))
@@ -63,10 +62,10 @@ async fn reap_child(mut child: Child, mut exit: oneshot::Sender<Result<(), Strin
     drop(stdin);
     let result = match status {
         Some(Ok(status)) if status.success() => Ok(()),
-        Some(Ok(status)) => Err(format!("the recorder ended with {status}")),
-        Some(Err(error)) => Err(format!("cannot wait for the recorder: {error}")),
+        Some(Ok(status)) => Err(format!("the child process ended with {status}")),
+        Some(Err(error)) => Err(format!("cannot wait for the child process: {error}")),
         None if timeout(EXIT_TIMEOUT, child.wait()).await.is_ok() => Ok(()),
-        None => child.kill().await.map_err(|error| format!("cannot kill the recorder: {error}")),
+        None => child.kill().await.map_err(|error| format!("cannot kill the child process: {error}")),
     };
     if let Err(Err(error)) = exit.send(result) {
         tracing::warn!("{error}");
@@ -86,23 +85,25 @@ async fn read_messages(
         let limit = stall_timeout + working_since.map_or(Duration::ZERO, |since| since.elapsed());
         let line = timeout(limit, lines.next_line())
             .await
-            .map_err(|_| format!("the recorder made no progress for {} s", limit.as_secs()))?;
-        let Some(line) = line.map_err(|error| format!("cannot read from the recorder: {error}"))? else {
+            .map_err(|_| format!("the child process made no progress for {} s", limit.as_secs()))?;
+        let Some(line) = line.map_err(|error| format!("cannot read from the child process: {error}"))? else {
             return Ok(());
         };
-        match serde_json::from_str(&line).map_err(|error| format!("the recorder sent a bad line: {error}"))? {
-            RecorderMessage::Progress => {
+        match serde_json::from_str(&line)
+            .map_err(|error| format!("the child process sent a bad line: {error}"))?
+        {
+            RunnerMessage::Progress => {
                 working_since.get_or_insert_with(Instant::now);
                 continue;
             }
-            RecorderMessage::Point { taken_ms, location } => report.send_modify(|it| {
+            RunnerMessage::Point { taken_ms, location } => report.send_modify(|it| {
                 (it.points, it.failures, it.error) = (it.points + 1, 0, None);
                 it.new_point = Some(BackupRecord::new(taken_ms, &location));
             }),
-            RecorderMessage::Failure(why) => report.send_modify(|it| {
+            RunnerMessage::Failure(why) => report.send_modify(|it| {
                 (it.failures, it.error) = (it.failures.saturating_add(1), Some(shorten(&why)))
             }),
-            RecorderMessage::Damage(why) => report.send_modify(|it| {
+            RunnerMessage::Damage(why) => report.send_modify(|it| {
                 (it.points, it.failures, it.error) = (it.points + 1, 0, Some(shorten(&why)))
             }),
         }
@@ -111,7 +112,7 @@ async fn read_messages(
 }
 
 fn shorten(error: &str) -> String {
-    reword_for_node(error.as_bytes()).chars().take(BackupState::TEXT_CHARS_MAX).collect()
+    reword_for_node(error.as_bytes()).chars().take(TEXT_CHARS_MAX).collect()
 }
 
 /// Logs the child's warnings, and returns its error.
@@ -126,9 +127,9 @@ async fn read_stderr(stderr: impl AsyncRead + Unpin) -> Option<String> {
         error = error.or_else(|| find_error(&line));
         if error.is_none() && warnings < WARNINGS_MAX {
             warnings += 1;
-            tracing::warn!("restore points: {line}");
+            tracing::warn!("scheduled run: {line}");
         } else {
-            tracing::debug!("restore points: {line}");
+            tracing::debug!("scheduled run: {line}");
         }
     }
     error
@@ -143,10 +144,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_a_silent_child_hangs() {
         let ((mut child, stdout), report) = (tokio::io::duplex(1_024), watch::Sender::default());
-        let point = RecorderMessage::Point { taken_ms: 1, location: "/p".into() };
+        let point = RunnerMessage::Point { taken_ms: 1, location: "/p".into() };
         let work = async {
             for (seconds, message) in
-                std::iter::repeat_n((50, RecorderMessage::Progress), 300).chain([(3_600, point)])
+                std::iter::repeat_n((50, RunnerMessage::Progress), 300).chain([(3_600, point)])
             {
                 tokio::time::sleep(Duration::from_secs(seconds)).await;
                 child.write_all((serde_json::to_string(&message).unwrap() + "\n").as_bytes()).await.unwrap();
@@ -154,7 +155,7 @@ mod tests {
         };
         let ((), result) =
             tokio::join!(work, read_messages(stdout, [120, 60].map(Duration::from_secs), &report));
-        assert_eq!(result.unwrap_err(), "the recorder made no progress for 60 s");
+        assert_eq!(result.unwrap_err(), "the child process made no progress for 60 s");
         assert_eq!(report.borrow().points, 1);
     }
 }

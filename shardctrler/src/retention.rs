@@ -1,10 +1,11 @@
-//! The rule that says how many restore points stay, and for how long.
+//! The rule that says which dated backups or restore points stay: a count, or tiers of time.
 //!
-//! Its times are *recording time*, which each point carries. That follows the wall clock from one point to the next, but only up
+//! Its times are *recording time*, which each backup carries. That follows the wall clock from one backup to the next, but only up
 //! to a limit. So an outage or a clock that jumps ages the history by little.
 
 use common::units::{parse_duration, to_millis};
 use std::fmt;
+use std::num::NonZeroU32;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -15,13 +16,13 @@ const DAY_MS: u64 = 24 * HOUR_MS;
 /// One gap between points counts for at most this fraction of the first tier, or two intervals.
 const GAP_DIVISOR: u64 = 8;
 
-/// Which restore points stay. The default, `all:2h,1h:2d,1d:14d`, keeps all for two hours, one an hour for two days, and one a day
-/// for two weeks.
+/// Which backups stay. `7` keeps the latest seven. The default, `all:2h,1h:2d,1d:14d`, keeps all for two hours, one an hour for two
+/// days, and one a day for two weeks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct PointRetention {
-    /// Both times rise. The first tier keeps all points, if only for 0 ms.
+pub struct Retention {
+    /// Both times rise. The first tier keeps all backups, if only for 0 ms. Empty for a count.
     tiers: Vec<RetentionTier>,
+    count: Option<NonZeroU32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,9 +32,17 @@ struct RetentionTier {
     duration_ms: u64,
 }
 
-impl PointRetention {
-    /// Whether this rule keeps every point that `other` keeps.
+impl Retention {
+    /// The number of backups that stay; `None` for tiers.
+    pub fn count(&self) -> Option<u32> {
+        self.count.map(NonZeroU32::get)
+    }
+
+    /// Whether this rule is sure to keep every backup that `other` keeps.
     pub fn keeps_all_of(&self, other: &Self) -> bool {
+        if self.count.is_some() || other.count.is_some() {
+            return other.count.is_some() && self.count >= other.count;
+        }
         // A tier keeps the first point of each period, so it serves a coarser tier only if their periods begin together.
         let covers = |own: &RetentionTier, tier: &RetentionTier| {
             let is_as_fine =
@@ -44,7 +53,6 @@ impl PointRetention {
     }
 
     /// The recording time between points that were taken at these times by a recorder with this `interval`.
-    #[doc(hidden)]
     pub fn counted_gap_ms(&self, previous_ms: u64, taken_ms: u64, interval: Duration) -> u64 {
         let first_ms = self.tiers.iter().map(|tier| tier.duration_ms).find(|ms| *ms > 0).unwrap_or(0);
         let gap_ms_max = (first_ms / GAP_DIVISOR).max(to_millis(interval).saturating_mul(2));
@@ -52,7 +60,6 @@ impl PointRetention {
     }
 
     /// The last tier that keeps a point which follows one of `previous_ms`.
-    #[doc(hidden)]
     pub fn tier_of(&self, previous_ms: Option<u64>, recorded_ms: u64) -> usize {
         let begins_period = |tier: &RetentionTier| {
             previous_ms
@@ -63,7 +70,6 @@ impl PointRetention {
 
     /// Whether the next tier has taken over from a point of `tier`. The points of a period go together, so that their changes are
     /// merged once.
-    #[doc(hidden)]
     pub fn is_thinned(&self, tier: usize, recorded_ms: u64, now_ms: u64) -> bool {
         self.tiers.get(tier + 1).is_some_and(|next| {
             let period_end_ms = (recorded_ms - recorded_ms % next.period_ms).saturating_add(next.period_ms);
@@ -71,24 +77,34 @@ impl PointRetention {
         })
     }
 
-    /// The age at which any point expires. With one more period, the rule's whole duration can be restored.
-    #[doc(hidden)]
-    pub fn age_ms_max(&self) -> u64 {
-        self.tiers.last().map_or(u64::MAX, |tier| tier.duration_ms.saturating_add(tier.period_ms))
+    /// The greatest age of a backup that stays. For a count, an age is the number of later backups. Otherwise it is in milliseconds,
+    /// and includes one more period, so that the rule's whole duration can be restored.
+    pub fn age_max(&self) -> u64 {
+        let by_time = self.tiers.last().map_or(0, |tier| tier.duration_ms.saturating_add(tier.period_ms));
+        self.count().map_or(by_time, |count| u64::from(count) - 1)
+    }
+
+    /// The period of the oldest backups; zero if all stay until they expire.
+    pub fn longest_period(&self) -> Duration {
+        Duration::from_millis(self.tiers.last().map_or(0, |tier| tier.period_ms))
     }
 }
 
-impl Default for PointRetention {
+impl Default for Retention {
     fn default() -> Self {
         let tiers = [(0, 2 * HOUR_MS), (HOUR_MS, 2 * DAY_MS), (DAY_MS, 14 * DAY_MS)];
-        Self { tiers: tiers.map(|(period_ms, duration_ms)| RetentionTier { period_ms, duration_ms }).into() }
+        let tiers = tiers.map(|(period_ms, duration_ms)| RetentionTier { period_ms, duration_ms });
+        Self { tiers: tiers.into(), count: None }
     }
 }
 
-impl FromStr for PointRetention {
+impl FromStr for Retention {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        if let Ok(count) = text.parse() {
+            return Ok(Self { tiers: Vec::new(), count: Some(count) });
+        }
         let mut tiers = text.split(',').map(parse_tier).collect::<Result<Vec<_>, _>>()?;
         if tiers.len() > TIERS_MAX {
             return Err(format!("a retention rule has at most {TIERS_MAX} tiers: {text}"));
@@ -103,12 +119,15 @@ impl FromStr for PointRetention {
         if tiers[0].period_ms > 0 {
             tiers.insert(0, RetentionTier { period_ms: 0, duration_ms: 0 });
         }
-        Ok(Self { tiers })
+        Ok(Self { tiers, count: None })
     }
 }
 
-impl fmt::Display for PointRetention {
+impl fmt::Display for Retention {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(count) = self.count {
+            return count.fmt(f);
+        }
         let tiers = self.tiers.iter().filter(|tier| tier.duration_ms > 0).map(|tier| {
             let period = if tier.period_ms == 0 { "all".to_owned() } else { format_exactly(tier.period_ms) };
             format!("{period}:{}", format_exactly(tier.duration_ms))
@@ -119,7 +138,10 @@ impl fmt::Display for PointRetention {
 
 fn parse_tier(text: &str) -> Result<RetentionTier, String> {
     let wrong = || {
-        format!("expected PERIOD:DURATION with ms, s, m, h or d, as in {}: {text}", PointRetention::default())
+        format!(
+            "expected a count above 0, or PERIOD:DURATION with ms, s, m, h or d, as in {}: {text}",
+            Retention::default()
+        )
     };
     // A bare number may be meant as a count of points, and would keep them for seconds.
     let parse_ms = |time: &str| {
@@ -149,18 +171,27 @@ mod tests {
     /// A rule that could keep less than its author meant is refused.
     #[test]
     fn doubtful_rules_are_refused() {
-        assert_eq!("all:120m, 1h:48h,1d:14d".parse(), Ok(PointRetention::default()));
-        for rule in ["", "7", "all:7", "all:0s", "2d:1h", "1h:2d,all:3d", "all:2d,1h:1d", "all:1h,", "all:1w"]
-        {
-            assert!(rule.parse::<PointRetention>().is_err(), "{rule}");
+        assert_eq!("all:120m, 1h:48h,1d:14d".parse(), Ok(Retention::default()));
+        for rule in [
+            "",
+            "0",
+            "7,1d:9d",
+            "all:7",
+            "all:0s",
+            "2d:1h",
+            "1h:2d,all:3d",
+            "all:2d,1h:1d",
+            "all:1h,",
+            "all:1w",
+        ] {
+            assert!(rule.parse::<Retention>().is_err(), "{rule}");
         }
     }
 
     /// A rule keeps less if any tier is shorter, coarser or missing, however long its last tier is.
     #[test]
     fn rules_are_compared_tier_by_tier() {
-        let keeps_all =
-            |rule: &str| rule.parse::<PointRetention>().unwrap().keeps_all_of(&PointRetention::default());
+        let keeps_all = |rule: &str| rule.parse::<Retention>().unwrap().keeps_all_of(&Retention::default());
         for rule in ["all:2h,1h:2d,1d:14d", "all:14d", "all:3h,30m:20d"] {
             assert!(keeps_all(rule), "{rule}");
         }
@@ -169,11 +200,19 @@ mod tests {
         }
     }
 
+    /// A count and tiers cannot be compared, so neither is sure to keep what the other does.
+    #[test]
+    fn a_count_covers_only_a_lower_count() {
+        let [seven, eight, tiers] = ["7", "8", "all:999d"].map(|rule| rule.parse::<Retention>().unwrap());
+        assert!(eight.keeps_all_of(&seven) && seven.keeps_all_of(&seven));
+        assert!(!seven.keeps_all_of(&eight) && !seven.keeps_all_of(&tiers) && !tiers.keeps_all_of(&seven));
+    }
+
     proptest::proptest! {
         /// An accepted rule is printed without loss.
         #[test]
-        fn rules_round_trip(text in "(all|[0-9]{1,2}m?s):[0-9]{1,3}[smé](,[0-9][mh]:[0-9]{0,21}[hd]){0,2}") {
-            if let Ok(rule) = text.parse::<PointRetention>() {
+        fn rules_round_trip(text in "[0-9]{1,11}|(all|[0-9]{1,2}m?s):[0-9]{1,3}[smé](,[0-9][mh]:[0-9]{0,21}[hd]){0,2}") {
+            if let Ok(rule) = text.parse::<Retention>() {
                 assert_eq!(rule.to_string().parse(), Ok(rule));
             }
         }

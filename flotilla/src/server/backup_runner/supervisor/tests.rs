@@ -1,13 +1,16 @@
-//! Three nodes with the real state and fake recorders, on a simulated clock. Points are due each minute.
+//! Three nodes with the real state and fake children, on a simulated clock. Points are due each minute, and backups each day.
 
 use super::*;
-use shardctrler::{BackupRecord, RestorePointSchedule};
+use shardctrler::{BackupRecord, BackupState, RestorePointState};
 use std::future::{pending, ready};
 use std::sync::{Arc, Mutex};
 
 #[derive(Default)]
 struct FakeCluster {
     state: RestorePointState,
+    /// If set, the nodes follow this schedule instead.
+    backups: Option<BackupState>,
+    dead: Option<u64>,
     cut_off: Option<u64>,
     is_controller_down: bool,
     without_destination: Vec<u64>,
@@ -20,12 +23,25 @@ struct FakeCluster {
 }
 
 impl FakeCluster {
+    fn view(&self) -> ScheduleState {
+        self.backups.as_ref().map_or_else(|| (&self.state).into(), Into::into)
+    }
+
+    fn apply(&mut self, change: ClusterChange) -> bool {
+        match change {
+            ClusterChange::Backup(change) => self.backups.as_mut().unwrap().apply_change(&change).is_ok(),
+            ClusterChange::RestorePoints(change) => self.state.apply_change(&change).is_ok(),
+            other => panic!("{other:?}"),
+        }
+    }
+
     fn reaches_controller(&self, node: u64) -> bool {
         !self.is_controller_down && self.cut_off != Some(node)
     }
 }
 
-struct FakeNode(u64, Arc<Mutex<FakeCluster>>);
+/// The node, the cluster, and midnight.
+struct FakeNode(u64, Arc<Mutex<FakeCluster>>, Instant);
 
 impl FakeNode {
     fn check_destination(&self) -> Result<(), String> {
@@ -38,36 +54,53 @@ impl FakeNode {
     }
 }
 
-impl RecorderNode for FakeNode {
+impl ScheduleNode for FakeNode {
     fn is_enabled(&self) -> bool {
         true
     }
 
+    fn is_cluster_whole(&self) -> bool {
+        true
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.2.elapsed().as_millis() as u64
+    }
+
     fn live_nodes(&self) -> Vec<NodeId> {
-        [1, 2, 3].map(NodeId).into()
+        let dead = self.1.lock().unwrap().dead;
+        [1, 2, 3].into_iter().filter(|node| Some(*node) != dead).map(NodeId).collect()
     }
 
-    fn wait_for_news(&self, _: u64) -> BoxFuture<'_, ()> {
-        Box::pin(pending())
+    /// Only the state of backups travels with the map.
+    fn wait_for_news(&self, term: u64) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if self.1.lock().unwrap().backups.is_none() {
+                return pending().await;
+            }
+            while self.1.lock().unwrap().view().term == term {
+                sleep(POLL_INTERVAL).await;
+            }
+        })
     }
 
-    fn fetch_state(&self) -> BoxFuture<'_, Option<RestorePointState>> {
+    fn fetch_state(&self) -> BoxFuture<'_, Option<ScheduleState>> {
         let cluster = self.1.lock().unwrap();
-        Box::pin(ready(cluster.reaches_controller(self.0).then(|| cluster.state.clone())))
+        Box::pin(ready(cluster.reaches_controller(self.0).then(|| cluster.view())))
     }
 
-    fn send_change(&self, change: RestorePointChange) -> BoxFuture<'_, bool> {
+    fn send_change(&self, change: ClusterChange) -> BoxFuture<'_, bool> {
         let mut cluster = self.1.lock().unwrap();
-        Box::pin(ready(cluster.reaches_controller(self.0) && cluster.state.apply_change(&change).is_ok()))
+        Box::pin(ready(cluster.reaches_controller(self.0) && cluster.apply(change)))
     }
 
-    fn probe<'a>(&'a self, _: &'a RestorePointState) -> BoxFuture<'a, Result<(), String>> {
+    fn probe<'a>(&'a self, _: &'a ScheduleState) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(ready(self.check_destination()))
     }
 
-    fn record<'a>(
+    fn run<'a>(
         &'a self,
-        _: &'a RestorePointState,
+        state: &'a ScheduleState,
         report: &'a watch::Sender<RecorderReport>,
     ) -> BoxFuture<'a, Result<(), String>> {
         let mut cluster = self.1.lock().unwrap();
@@ -77,6 +110,13 @@ impl RecorderNode for FakeNode {
             minutes(first_point_minutes).await;
             if crashes {
                 return Err("crashed".to_owned());
+            }
+            if state.kind == ScheduleKind::Backups {
+                self.check_destination()?;
+                report.send_modify(|it| {
+                    (it.points, it.new_point) = (1, Some(BackupRecord::new(self.now_ms(), "/b")))
+                });
+                return Ok(());
             }
             loop {
                 self.1.lock().unwrap().attempts[self.0 as usize] += 1;
@@ -97,15 +137,11 @@ async fn minutes(count: u64) {
 }
 
 async fn run_for(time_minutes: u64, mut cluster: FakeCluster) -> Arc<Mutex<FakeCluster>> {
-    let mut schedule = RestorePointSchedule::default();
-    (schedule.destination, schedule.interval_ms) = ("/p".into(), 60_000);
-    cluster
-        .state
-        .apply_change(&RestorePointChange::Schedule { schedule: Some(schedule), now_ms: 0 })
-        .unwrap();
+    let kind = cluster.view().kind;
+    assert!(cluster.apply(kind.set_schedule(Some(kind.default_schedule("/p".into())), 0)));
     let cluster = Arc::new(Mutex::new(cluster));
     for id in 1..=3 {
-        let node = FakeNode(id, cluster.clone());
+        let node = FakeNode(id, cluster.clone(), Instant::now());
         common::task::spawn(async move { follow_schedule(NodeId(id), &node).await });
     }
     minutes(time_minutes).await;
@@ -166,4 +202,41 @@ async fn crashes_back_off() {
     let cluster = run_for(600, FakeCluster { crashes: true, ..FakeCluster::default() }).await;
     let starts = cluster.lock().unwrap().starts.clone();
     assert!((10..20).contains(&starts.len()) && starts.windows(2).all(|it| it[0] != it[1]), "{starts:?}");
+}
+
+/// The next node follows a failure, and the one that succeeded takes the next night's backup. Each night gets one.
+#[tokio::test(start_paused = true)]
+async fn nodes_take_turns_at_backups() {
+    let cluster = FakeCluster {
+        backups: Some(BackupState::default()),
+        without_destination: vec![1],
+        ..FakeCluster::default()
+    };
+    let cluster = run_for(170, cluster).await;
+    assert_eq!(cluster.lock().unwrap().starts, [1, 2]);
+    minutes(25 * 60).await;
+    let cluster = cluster.lock().unwrap();
+    assert_eq!((&cluster.starts[..], cluster.view().failures), (&[1, 2, 2, 2][..], 0));
+    assert_eq!(cluster.view().last_good.unwrap().taken_ms / 60_000, 27 * 60);
+}
+
+/// A long backup stays with its node until the controller counts that as dead, and is recorded once the controller is back.
+#[tokio::test(start_paused = true)]
+async fn a_backup_passes_only_from_a_dead_node() {
+    let cluster = FakeCluster {
+        backups: Some(BackupState::default()),
+        first_point_minutes: 60,
+        ..FakeCluster::default()
+    };
+    let cluster = run_for(30, cluster).await;
+    assert_eq!(cluster.lock().unwrap().starts, [1]);
+    cluster.lock().unwrap().cut_off = Some(1);
+    cluster.lock().unwrap().dead = Some(1);
+    minutes(1).await;
+    for (is_down, time_minutes) in [(true, 70), (false, 1)] {
+        cluster.lock().unwrap().is_controller_down = is_down;
+        minutes(time_minutes).await;
+        assert_eq!(cluster.lock().unwrap().view().last_good.is_none(), is_down);
+    }
+    assert_eq!(cluster.lock().unwrap().starts, [1, 2]);
 }
