@@ -144,10 +144,10 @@ impl TreeRewind {
     /// If the revision is compacted or in the future, or a read fails.
     pub async fn preview(&self, observer: &mut dyn RewindObserver) -> Result<(), Error> {
         self.state.check_revision(self.revision).map_err(|refused| self.explain(refused.into()))?;
-        Box::pin(self.visit_differences(self.state.revision, observer, None)).await.map(drop)
+        Box::pin(self.visit_differences(observer, None, None)).await.map(drop)
     }
 
-    /// Writes the differences. After a failure, the history stays pinned for another attempt.
+    /// Writes the differences that [`preview`](Self::preview) shows, unless a client has written one of those items since. After a failure, the history stays pinned for another attempt.
     ///
     /// # Errors
     /// As [`preview`](Self::preview), or if a write fails.
@@ -155,7 +155,9 @@ impl TreeRewind {
         let mut writer = RestoreWriter::new(&self.tree, self.model, &self.filter, self);
         let undo_revision = writer.begin(Some(self.revision)).await.map_err(|error| self.explain(error))?;
         observer.note_start(undo_revision);
-        let skipped = Box::pin(self.visit_differences(undo_revision, observer, Some(&mut writer))).await?;
+        let seen =
+            writer.takes_conditions().await.map_err(IntoError::into_error)?.then_some(self.state.revision);
+        let skipped = Box::pin(self.visit_differences(observer, Some(&mut writer), seen)).await?;
         let (revision, mut warnings) = writer.finish(RestoreStep::Finish).await?;
         warnings.extend(skipped);
         Ok(RewindReport { undo_revision, revision, warnings })
@@ -164,10 +166,11 @@ impl TreeRewind {
     /// Returns a warning if ephemeral znodes prevent some.
     async fn visit_differences(
         &self,
-        head: u64,
         observer: &mut dyn RewindObserver,
         mut writer: Option<&mut RestoreWriter<'_>>,
+        seen_revision: Option<u64>,
     ) -> Result<Option<String>, Error> {
+        let head = self.state.revision;
         let mut ephemerals = self.find_ephemerals(head, writer.as_deref_mut()).await?;
         let mut cursor = ChangeCursor::start_of(self.revision + 1);
         while cursor.revision() <= head {
@@ -185,7 +188,7 @@ impl TreeRewind {
                     action == RewindAction::Skip || ephemerals.skip_if_prevented(name, wanted.is_none());
                 observer.note_difference(if is_skipped { RewindAction::Skip } else { action }, name);
                 if let Some(writer) = writer.as_mut().filter(|_| !is_skipped) {
-                    writer.write_item(name, wanted, None).await?;
+                    writer.write_item(name, wanted, seen_revision).await?;
                 }
             }
             if let Some(writer) = &mut writer {

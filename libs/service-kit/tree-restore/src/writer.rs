@@ -44,6 +44,8 @@ pub(crate) struct RestoreWriter<'a> {
     batch: RestoreBatch,
     /// Znodes that exist or are in the batch, with a sequence number no lower than the source's.
     checked_parents: BTreeSet<String>,
+    /// The znodes that were written ahead of their turn, for a descendant. Their conditions would now fail.
+    written_ancestors: BTreeSet<String>,
     /// The last ancestor of a deleted znode that the source has.
     surviving_parent: String,
     deletions_requested: u64,
@@ -78,6 +80,7 @@ impl<'a> RestoreWriter<'a> {
             renewed_at: Instant::now(),
             batch: RestoreBatch::default(),
             checked_parents: BTreeSet::new(),
+            written_ancestors: BTreeSet::new(),
             surviving_parent: String::new(),
             deletions_requested: 0,
             deletions_done: 0,
@@ -89,6 +92,15 @@ impl<'a> RestoreWriter<'a> {
     pub(crate) async fn begin(&self, pinned_revision: Option<u64>) -> Result<u64, TreeError> {
         let step = RestoreStep::Begin { pinned_revision };
         Ok(self.tree.execute(&TreeCommand::Restore { run: self.run, step }).await?.revision)
+    }
+
+    /// Whether the cluster's level has conditions. It asks by a condition that always holds, which needs no further permission.
+    pub(crate) async fn takes_conditions(&self) -> Result<bool, TreeError> {
+        let step = RestoreStep::Write(vec![RestoredItem::Unchanged { key: b"/", revision: u64::MAX }]);
+        match self.tree.execute(&TreeCommand::Restore { run: self.run, step }).await {
+            Err(TreeError::Call(client::Error::Rejected { code: Code::BadRequest, .. })) => Ok(false),
+            outcome => outcome.map(|_| true),
+        }
     }
 
     /// Keeps the run alive while no batch fills.
@@ -108,6 +120,9 @@ impl<'a> RestoreWriter<'a> {
     ) -> Result<(), Error> {
         self.renew_if_due().await?;
         let path = if self.model == TreeModel::Znodes { Some(parse_path(name)?) } else { None };
+        if path.is_some_and(|path| self.written_ancestors.remove(path)) {
+            return Ok(());
+        }
         let Some(item) = wanted.or_else(|| TreeItem::from_znode(path?, None, None)) else {
             self.deletions_requested += 1;
             self.push_deletion(name).await?;
@@ -165,6 +180,7 @@ impl<'a> RestoreWriter<'a> {
                 }
                 (Some(_), _) => {}
                 (None, wanted) => {
+                    self.written_ancestors.extend(wanted.is_some().then(|| ancestor.to_owned()));
                     self.push_write(ancestor.as_bytes(), wanted.unwrap_or_else(|| empty_ancestor(child)))
                         .await?
                 }
@@ -225,10 +241,7 @@ impl<'a> RestoreWriter<'a> {
     }
 
     async fn make_room(&mut self, bytes: usize) -> Result<(), Error> {
-        let items = self.batch.writes.len()
-            + self.batch.deletions.len()
-            + self.batch.sequences.len()
-            + self.batch.conditions.len();
+        let items = self.batch.writes.len() + self.batch.deletions.len() + self.batch.sequences.len();
         let bytes = bytes.max(ITEM_BYTES_MIN);
         if items >= BATCH_ITEMS_MAX
             || self.batch.bytes + bytes > BATCH_PARTS_MAX * self.tree.staged_part_bytes()

@@ -171,6 +171,22 @@ async fn a_rewind_is_atomic_and_can_be_undone() {
     assert_eq!(tree.state().await.unwrap().revision, bad + 2);
 }
 
+/// A rewind writes only what it has shown: a later key stays, and a later write to one of its own keys fails it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rewind_overwrites_nothing_that_it_has_not_shown() {
+    let (node, _session) = start(&[]).await;
+    let tree = node.client.tree("etcd").unwrap();
+    let good = tree.put("a", "old").await.unwrap();
+    for (later, is_applied, value) in [("a", false, "later"), ("b", true, "old")] {
+        tree.put("a", "wrong").await.unwrap();
+        let shown = TreeRewind::open(tree.clone(), good, b"").await.unwrap();
+        tree.put(later, "later").await.unwrap();
+        assert_eq!(shown.apply(&mut ActionLog(Vec::new())).await.is_ok(), is_applied);
+        assert_eq!(tree.get("a").await.unwrap().unwrap().value, value);
+        assert_eq!(tree.get(later).await.unwrap().unwrap().value, "later");
+    }
+}
+
 /// A hierarchy goes and returns over several batches, around a live ephemeral znode, and a watcher is told.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_rewind_keeps_the_hierarchy() {
