@@ -326,7 +326,7 @@ fn sort_by_number(backups: &mut [StoredBackup]) {
 }
 
 fn is_dated_name(name: &str) -> bool {
-    name.len() == "2026-12-21T03-00-00Z".len() && parse_time_in_name(name).is_some()
+    name.len() == "2026-12-21T03-00-00Z".len() && !name.contains(':') && parse_time_in_name(name).is_some()
 }
 
 fn may_displace(made: &StoredBackup, backup: &StoredBackup) -> bool {

@@ -46,8 +46,8 @@ async fn nothing_builds_on_a_damaged_pack() {
     let refusal =
         source.flotilla(1, &["backup", &source.path("backups/named"), "--since", &first]).await.stderr;
     assert!(refusal.contains("chunks-00001 is damaged"), "{refusal}");
-    let (second, done) = nightly(&source, 0, "2").await;
-    assert!(done.stderr.contains("a whole backup is made"), "{}", done.stderr);
+    let (second, done) = nightly(&source, 3, "2").await;
+    done.expect(3, &["a whole backup is made", "an earlier backup is damaged"]);
     check(&second, 0).await;
 
     std::fs::remove_file(&pack).expect("the test's own file");

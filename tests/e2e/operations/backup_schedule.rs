@@ -51,7 +51,7 @@ async fn an_older_copy_of_the_volumes_displaces_no_backup() {
     let wait_for = async |words: &str| {
         until(words, async || cli.text("backup schedule").await.contains(words)).await;
     };
-    let schedule = "flotilla backup schedule set --every 366d --keep 1";
+    let schedule = "flotilla backup schedule set --every 366d --keep 1 --yes";
     cluster.kill_all().await;
     shell.text("cp -a n1 copy").await;
     cluster.start_all().await;

@@ -92,7 +92,7 @@ impl ScheduleRequestJson {
             destination: self.destination.clone().unwrap_or(current.destination),
             interval_ms: self.interval_ms.unwrap_or(current.interval_ms),
             offset_ms: self.offset_ms.unwrap_or(current.offset_ms),
-            keep: rule.map_err(|why| invalid(&why))?.map(|rule| rule.to_string()).or(current.keep),
+            keep: rule.map_err(Problem::bad_request)?.map(|rule| rule.to_string()).or(current.keep),
             without_files: self.without_files.unwrap_or(current.without_files),
         };
         schedule.validate(state.kind).map_err(invalid)?;
@@ -110,15 +110,16 @@ impl ScheduleRequestJson {
     }
 }
 
-/// What `new` may delete sooner than the present schedule would. Destinations are not compared, because two names may lead to one
-/// folder.
+/// What `new` may delete sooner than the present schedule would. The cluster reads no folder, and two names may lead to the same.
 fn describe_loss(state: &ScheduleState, new: &BackupSchedule) -> Option<String> {
     let (rule, noun, destination) = (new.retention()?, state.kind.noun(), &new.destination);
-    let reason = match state.schedule.as_ref().and_then(|old| Some((old.retention()?, old.interval_ms))) {
+    let old = state.schedule.as_ref();
+    let is_moved = old.is_some_and(|old| old.destination != *destination) && state.last_good.is_some();
+    let reason = match old.and_then(|old| Some((old.retention()?, old.interval_ms))) {
         Some((old, _)) if !rule.keeps_all_of(&old) => format!("the schedule keeps {old}"),
-        Some((old, interval_ms)) => {
+        Some((_, interval_ms)) if !is_moved => {
             let span_ms = new.interval_ms.saturating_mul(rule.count()?.into());
-            let old_span_ms = interval_ms.saturating_mul(old.count()?.into());
+            let old_span_ms = interval_ms.saturating_mul(old?.retention()?.count()?.into());
             return (span_ms < old_span_ms).then(|| {
                 format!(
                     "this deletes the {noun}s in {destination} once they are {} old; the schedule keeps them for {}",
@@ -127,9 +128,10 @@ fn describe_loss(state: &ScheduleState, new: &BackupSchedule) -> Option<String> 
                 )
             });
         }
-        // The cluster does not read the folder, and does not remember a deleted schedule.
-        None if state.has_history => "an earlier rule may have kept more".to_owned(),
-        None => return None,
+        _ if state.has_history => {
+            "if the cluster has written there before, its rule may have kept more".to_owned()
+        }
+        _ => return None,
     };
     Some(match rule.count() {
         Some(count) => format!("this deletes all but the latest {count} {noun}s in {destination}; {reason}"),

@@ -299,7 +299,7 @@ async fn controller_errors_have_distinct_codes() {
 #[tokio::test]
 async fn a_bad_retention_rule_is_refused() {
     let stand = stand().await;
-    for keep in ["", "7", "2d:1h"] {
+    for keep in ["", "0", "2d:1h"] {
         let body = json!({"destination": "/p", "interval_ms": 1_000, "keep": keep}).to_string();
         let answer = stand.ask("PUT /v1/cluster/restore-points/schedule", &[], body.as_bytes()).await;
         assert_eq!(refused(&answer), none(400, "bad_request"));

@@ -62,7 +62,7 @@ async fn a_backup_schedule_changes_only_in_the_named_fields() {
     assert_eq!(schedule(&stand, BACKUPS).await, expected);
 }
 
-/// A lower count, a shorter interval and a successor of a deleted schedule all delete backups. A confirmation does not cover a loss
+/// A lower count, a shorter interval, another folder and a successor of a deleted schedule may all delete backups. A confirmation does not cover a loss
 /// that has grown since it was shown.
 #[tokio::test]
 async fn keeping_fewer_backups_needs_confirmation() {
@@ -81,6 +81,7 @@ async fn keeping_fewer_backups_needs_confirmation() {
     assert_eq!(schedule(&stand, BACKUPS).await["keep"], 7);
 
     ask(&stand, 200, &format!("POST {BACKUPS}"), json!({"taken_ms": 1, "location": "/b/1"})).await;
+    confirming(&set(&stand, 409, BACKUPS, "", json!({"destination": "/earlier"})).await);
     ask(&stand, 200, &format!("DELETE {BACKUPS}/schedule"), Value::Null).await;
     confirming(&set(&stand, 409, BACKUPS, "", json!({"destination": "/b"})).await);
     set(&stand, 200, BACKUPS, "?confirm=true", json!({"destination": "/b"})).await;
