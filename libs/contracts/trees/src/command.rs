@@ -366,7 +366,14 @@ impl<'a> TreeCommand<'a> {
                 items.iter().try_for_each(|item| item.check_limits(value_bytes_max))
             }
             Self::Restore { step: RestoreStep::Write(ref items), .. } => {
-                check_size(Code::BatchTooLarge, "number of items", items.len(), INSTRUCTIONS_MAX)?;
+                let conditions =
+                    items.iter().filter(|item| matches!(item, RestoredItem::Unchanged { .. })).count();
+                check_size(
+                    Code::BatchTooLarge,
+                    "number of items",
+                    conditions.max(items.len() - conditions),
+                    INSTRUCTIONS_MAX,
+                )?;
                 items.iter().try_for_each(|item| check_restored_item(item, value_bytes_max))
             }
             Self::Restore { step: RestoreStep::FinishWithRetention(ms), .. } => check_retention(ms),

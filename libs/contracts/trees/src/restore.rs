@@ -35,8 +35,9 @@ pub enum RestoredItem<'a> {
     ZnodeDeletion(&'a str),
     /// Raises a znode's next sequence number.
     Sequence { path: &'a str, at_least: i32 },
-    /// Requires that the key is absent, or was last written at `revision` or before. Otherwise the step writes none of its items.
-    Unchanged { key: &'a [u8], revision: u64 },
+    /// Requires that the key was last written at `revision` or before, or that it is absent and `may_be_absent`. Otherwise the step
+    /// writes none of its items.
+    Unchanged { key: &'a [u8], revision: u64, may_be_absent: bool },
 }
 
 /// What a znode gets back beside its data. The counters are lower bounds.

@@ -188,7 +188,9 @@ impl TreeRewind {
                     action == RewindAction::Skip || ephemerals.skip_if_prevented(name, wanted.is_none());
                 observer.note_difference(if is_skipped { RewindAction::Skip } else { action }, name);
                 if let Some(writer) = writer.as_mut().filter(|_| !is_skipped) {
-                    writer.write_item(name, wanted, seen_revision).await?;
+                    writer
+                        .write_item(name, wanted, seen_revision.map(|it| current.map_or(0, |_| it)))
+                        .await?;
                 }
             }
             if let Some(writer) = &mut writer {

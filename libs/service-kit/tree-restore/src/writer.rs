@@ -59,8 +59,8 @@ struct RestoreBatch {
     writes: BTreeMap<Vec<u8>, TreeItem>,
     deletions: BTreeSet<Vec<u8>>,
     sequences: BTreeMap<String, i32>,
-    /// The tree's keys that must not have been written after these revisions.
-    conditions: BTreeMap<Vec<u8>, u64>,
+    /// The tree's keys that must not have been written after these revisions, and whether they may be absent.
+    conditions: BTreeMap<Vec<u8>, (u64, bool)>,
     bytes: usize,
 }
 
@@ -96,7 +96,11 @@ impl<'a> RestoreWriter<'a> {
 
     /// Whether the cluster's level has conditions. It asks by a condition that always holds, which needs no further permission.
     pub(crate) async fn takes_conditions(&self) -> Result<bool, TreeError> {
-        let step = RestoreStep::Write(vec![RestoredItem::Unchanged { key: b"/", revision: u64::MAX }]);
+        let step = RestoreStep::Write(vec![RestoredItem::Unchanged {
+            key: b"/",
+            revision: u64::MAX,
+            may_be_absent: true,
+        }]);
         match self.tree.execute(&TreeCommand::Restore { run: self.run, step }).await {
             Err(TreeError::Call(client::Error::Rejected { code: Code::BadRequest, .. })) => Ok(false),
             outcome => outcome.map(|_| true),
@@ -111,7 +115,8 @@ impl<'a> RestoreWriter<'a> {
         Ok(())
     }
 
-    /// `None` deletes the item, or resets a built-in znode. With `seen_revision`, the batch fails if the item is newer than that.
+    /// `None` deletes the item, or resets a built-in znode. With `seen_revision`, the batch fails if the item is newer than that,
+    /// or is to be overwritten but has been deleted. It is 0 for an item that was missing.
     pub(crate) async fn write_item(
         &mut self,
         name: &[u8],
@@ -233,10 +238,13 @@ impl<'a> RestoreWriter<'a> {
     /// It never flushes, so that the condition is in the batch of its write.
     fn push_condition(&mut self, name: &[u8], path: Option<&str>, seen_revision: Option<u64>) {
         // A built-in znode is listed only while it differs from a new one, so no revision may be known for it.
-        let is_unlisted = seen_revision == Some(0) && path.is_some_and(|path| BUILT_IN_PATHS.contains(&path));
-        if let Some(revision) = seen_revision.filter(|_| !is_unlisted) {
+        let is_built_in = path.is_some_and(|path| BUILT_IN_PATHS.contains(&path));
+        if let Some(revision) = seen_revision.filter(|revision| *revision > 0 || !is_built_in) {
+            let may_be_absent = revision == 0 || is_built_in || self.batch.deletions.contains(name);
             self.batch.bytes += name.len().max(ITEM_BYTES_MIN);
-            self.batch.conditions.insert(path.map_or_else(|| name.to_vec(), data_key), revision);
+            self.batch
+                .conditions
+                .insert(path.map_or_else(|| name.to_vec(), data_key), (revision, may_be_absent));
         }
     }
 
@@ -303,7 +311,11 @@ impl RestoreBatch {
             });
         }
         let conditions = self.conditions.iter();
-        items.extend(conditions.map(|(key, revision)| RestoredItem::Unchanged { key, revision: *revision }));
+        items.extend(conditions.map(|(key, &(revision, may_be_absent))| RestoredItem::Unchanged {
+            key,
+            revision,
+            may_be_absent,
+        }));
         Ok(items)
     }
 }

@@ -185,6 +185,27 @@ async fn a_rewind_overwrites_nothing_that_it_has_not_shown() {
         assert_eq!(tree.get("a").await.unwrap().unwrap().value, value);
         assert_eq!(tree.get(later).await.unwrap().unwrap().value, "later");
     }
+    tree.put("a", "wrong").await.unwrap();
+    let shown = TreeRewind::open(tree.clone(), good, b"").await.unwrap();
+    tree.delete(KeyRange::Key(&b"a"[..])).await.unwrap();
+    shown.apply(&mut ActionLog(Vec::new())).await.unwrap_err();
+    assert!(tree.get("a").await.unwrap().is_none());
+}
+
+/// The most differences that the manual promises are one revision, although each has a condition.
+#[tokio::test(flavor = "multi_thread")]
+async fn ten_thousand_differences_are_one_revision() {
+    let (node, _session) = start(&[]).await;
+    let tree = node.client.tree("etcd").unwrap();
+    let good = tree.put("first", "").await.unwrap();
+    for keys in Vec::from_iter((0..10_000).map(|number| number.to_string())).chunks(1_000) {
+        let puts =
+            keys.iter().map(|key| Instruction::Put { key: key.as_bytes(), value: b"", lease: Some(0) });
+        tree.execute(&TreeCommand::Transaction(puts.collect())).await.unwrap();
+    }
+    let (report, actions) = rewind(&tree, good).await.unwrap();
+    assert_eq!((actions.len(), report.revision - report.undo_revision), (10_000, 1));
+    assert_eq!(tree.state().await.unwrap().keys, 1);
 }
 
 /// A hierarchy goes and returns over several batches, around a live ephemeral znode, and a watcher is told.
@@ -212,7 +233,7 @@ async fn a_large_rewind_keeps_the_hierarchy() {
             "{prefix}"
         );
     }
-    assert_eq!((report.revision - report.undo_revision, report.warnings.len()), (2, 1));
+    assert_eq!((report.revision - report.undo_revision, report.warnings.len()), (3, 1));
     assert!(session.stat(&top).await.is_none() && session.stat("/live/e").await.is_some());
     assert_eq!(session.take_events().await.len(), 1);
     rewind(&tree, report.undo_revision).await.unwrap();

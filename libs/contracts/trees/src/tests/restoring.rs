@@ -33,10 +33,13 @@ fn a_later_write_fails_the_step() {
     let mut shard = shard_with_run();
     let seen = shard.put("a", 0).unwrap();
     let delete = |revision| {
-        let items = vec![RestoredItem::KeyDeletion(b"a"), RestoredItem::Unchanged { key: b"a", revision }];
+        let items = vec![
+            RestoredItem::KeyDeletion(b"a"),
+            RestoredItem::Unchanged { key: b"a", revision, may_be_absent: true },
+        ];
         TreeCommand::Restore { run: 2, step: RestoreStep::Write(items) }
     };
-    assert_eq!(delete(7).encode().unwrap()[1..], [1, 21, 2, 1, 2, 1, 1, b'a', 5, 1, b'a', 7]);
+    assert_eq!(delete(7).encode().unwrap()[1..], [1, 21, 2, 1, 2, 1, 1, b'a', 5, 1, b'a', 7, 1]);
     assert_eq!(delete(7).level(), proto::FormatLevel(6));
     let later = shard.put("a", 0).unwrap();
     assert!(!shard.run(delete(seen)).unwrap().has_succeeded);

@@ -84,8 +84,8 @@ impl<S: TreeStore> TreeWriter<'_, S> {
     }
 
     fn is_failed_condition(&self, item: &RestoredItem<'_>) -> bool {
-        let RestoredItem::Unchanged { key, revision } = *item else { return false };
-        self.reader().current(key).is_some_and(|current| current.modified > revision)
+        let RestoredItem::Unchanged { key, revision, may_be_absent } = *item else { return false };
+        self.reader().current(key).map_or(!may_be_absent, |current| current.modified > revision)
     }
 
     /// An ended lease must stay ended: a client that could renew it would believe that it still holds its locks.
