@@ -24,7 +24,7 @@ use service_host::chunks;
 use std::borrow::BorrowMut;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::task::yield_now;
-use trees::layout::TreeRoot;
+use trees::layout::{TreeRoot, VersionKey};
 
 /// Yield after this many entries or bytes, so that signals are handled.
 const STRIDE: u64 = 1 << 10;
@@ -157,6 +157,12 @@ impl<'a> ClusterSnapshotEntryIter<'a> {
             let held = match held {
                 _ if self.is_never_stored(&place) => continue,
                 Some(held) => self.stored_value(owner, &place, held)?,
+                // Its version still hides the older ones.
+                None if self.tree_version(&place).is_some()
+                    && self.groups[owner].lost_keys.contains(&place) =>
+                {
+                    self.stored_value(owner, &place, (1, Vec::new()))?
+                }
                 None => None,
             };
             if (held.is_some() || is_recorded) && self.is_space_live(place.space)? {
@@ -177,18 +183,28 @@ impl<'a> ClusterSnapshotEntryIter<'a> {
         TreeRoot::split(&place.key).map(|(root, _)| root)
     }
 
+    fn tree_version<'k>(&self, place: &'k EntrySortKey) -> Option<VersionKey<'k>> {
+        self.tree_root(place)?.parse_version(&place.key)
+    }
+
     /// What a backup holds of the next key; `None` if it leaves the key out.
     fn stored_value(
         &mut self,
         owner: usize,
         place: &EntrySortKey,
-        (version, value): (u64, Vec<u8>),
+        (version, mut value): (u64, Vec<u8>),
     ) -> Result<Option<KeyOrSequenceValue>, Error> {
-        if Some(place.space) == self.tree_space
-            && (self.tree_history.is_history(&place.key)
-                || follows_lost_version(place, self.groups[owner].lost_keys))
-        {
-            return Ok(None);
+        if Some(place.space) == self.tree_space {
+            if self.tree_history.is_history(&place.key) {
+                return Ok(None);
+            }
+            if follows_lost_version(place, self.groups[owner].lost_keys) {
+                // A znode stays without its data, as when the value is given up: its children need it.
+                if self.tree_version(place).is_none_or(|version| version.attributes().is_empty()) {
+                    return Ok(None);
+                }
+                value.clear();
+            }
         }
         if let EntryFilter::WithBlobRecords(inventory) = self.filter
             && Some(place.space) == self.chunk_space
