@@ -30,6 +30,9 @@ pub(super) const SCRUB_PASSES: RangeInclusive<u64> = 15..=1_440;
 /// point a minute.
 const OLD_SCRUB_BYTES_PER_PASS: u64 = 16 << 20;
 
+/// More than one, so that a round through small points ends while new ones come.
+const OLD_SCRUBS_PER_PASS_MAX: usize = 4;
+
 /// Each removal lists the folder, so a backlog is spread over several passes.
 const REMOVALS_PER_PASS_MAX: usize = 256;
 
@@ -83,7 +86,9 @@ impl PointCompaction {
         self.backoffs.retain(|base, _| base.is_none_or(|key| self.catalog.find_point(key).is_some()));
         let cleaned = self.remove_leftovers();
         self.scrub_latest_chain().await?;
-        self.scrub_older_point().await?;
+        for _ in 0..OLD_SCRUBS_PER_PASS_MAX {
+            self.scrub_older_point().await?;
+        }
         let plan =
             if may_prune() { plan_pruning(&self.catalog.points, &self.rule) } else { PruningPlan::default() };
         // A full destination fails the rewrites, and needs the removals all the more.
@@ -114,14 +119,16 @@ impl PointCompaction {
         Ok(())
     }
 
-    /// Verifies the next point that the latest does not build on. A new recorder begins at any, so that one which runs only briefly
-    /// does not always read the same.
+    /// Verifies the next point that the latest does not build on. It goes back in time, or it would only follow the new points. A new
+    /// recorder begins at any, so that one which runs only briefly does not always read the same.
     async fn scrub_older_point(&mut self) -> Result<(), Error> {
         let is_older = |point: &&CatalogPoint| point.is_intact() && !self.scrub_due.contains_key(&point.name);
         let older = Vec::from_iter(self.catalog.points.iter().filter(is_older));
         let next = match self.old_scrub {
             Some((_, due_pass)) if self.passes < due_pass => return Ok(()),
-            Some((last, _)) => older.partition_point(|point| point.name.key <= last),
+            Some((last, _)) => {
+                (older.len() + older.partition_point(|point| point.name.key < last)).saturating_sub(1)
+            }
             None => random_u64() as usize,
         };
         let Some(point) = next.checked_rem(older.len()).map(|index| older[index]) else { return Ok(()) };
