@@ -8,14 +8,18 @@ use crate::cluster::connector::AdminCall;
 use crate::error::Error;
 use client::Client;
 use common::units::format_duration_ms;
+use futures_util::future::join_all;
 use kvserver::service::BackupScheduleJson;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use service_host::{Automation, RestoreTarget};
 use service_recipes::{from_json, missing_space_as_empty, to_json};
 use shardctrler::{ClusterAttributes, ScheduleKind};
+use std::time::Duration;
 
 const KEY: &str = "waiting-schedules";
+
+const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The schedules that wait in a restored cluster.
 pub(crate) const BACKUP_SCHEDULES: Automation = Automation::new("backup-schedules", access::SPACE, KEY)
@@ -92,9 +96,12 @@ pub(super) async fn start_waiting_schedules(admin: &AdminClient, client: &Client
     let lacking = waiting.by_kind().filter(|(kind, _)| own.by_kind().all(|(own, _)| own != *kind));
     let changes =
         Vec::from_iter(lacking.map(|(kind, it)| AdminCall::put(BackupScheduleJson::path(kind), json!(it))));
-    if !changes.is_empty() && waiting.is_encrypted != Some(false) && own.is_encrypted != Some(true) {
+    if !changes.is_empty()
+        && waiting.is_encrypted != Some(false)
+        && (own.is_encrypted != Some(true) || has_plain_node(admin, &client).await?)
+    {
         return Err(Error::Failed(
-            "the original may have encrypted its backups, and these nodes have no passphrase: give them \
+            "the original may have encrypted its backups, and some of these nodes have no passphrase: give all \
              backup.passphrase_file, or create the schedules yourself with `flotilla backup schedule create` and `flotilla \
              restore-point schedule create`"
                 .to_owned(),
@@ -105,4 +112,13 @@ pub(super) async fn start_waiting_schedules(admin: &AdminClient, client: &Client
     }
     client.transaction().delete(KEY).commit().await?;
     Ok(())
+}
+
+/// Whether a node that answers lacks a passphrase. Any node may write the first backup, which decides for the folder.
+async fn has_plain_node(admin: &AdminClient, client: &Client) -> Result<bool, Error> {
+    let answers = client.cluster().await?.nodes.into_iter().map(|node| async {
+        let asking = AdminClient::for_nodes(&admin.context, vec![node.http], NODE_TIMEOUT);
+        asking.fetch_schedule_status(ScheduleKind::Backups).await.ok()??.is_encrypted
+    });
+    Ok(join_all(answers).await.contains(&Some(false)))
 }

@@ -15,7 +15,7 @@ pub(in crate::restore) async fn describe_undo(context: &Context, restored_ms: u6
     Ok(fetch_later_point(context, restored_ms).await?.map_or(NO_POINT_NOTE.to_owned(), |(point, location)| {
         format!(
             "To undo this restore, select the same destination with --replace from this point. If the point \
-             has nothing there, delete the destination instead. It lacks what was written after {}.\n  {location}\nRetention may remove it, by default after two hours. To keep it, create the file \
+             has nothing there, delete the destination instead. It lacks what was written after {}.\n  {location}\nRetention may remove it at any time. To keep it, create the file \
              .{point}{PINNED} beside it.\n",
             point.key.format_time()
         )
