@@ -8,7 +8,6 @@ use crate::backups::BackupState;
 use crate::balance_plan::BalancerState;
 use crate::founding::FoundingVerdict;
 use crate::restore_points::RestorePointState;
-use crate::schedule::{ScheduleKind, ScheduleState};
 use bincode::de::Decoder;
 use bincode::de::read::Reader;
 use bincode::enc::Encoder;
@@ -48,16 +47,6 @@ pub struct ClusterAttributes {
     pub replaced_nodes: BTreeSet<NodeId>,
     /// From level 5 on. Only its schedule is sure to be current: the rest changes within an epoch.
     pub restore_points: RestorePointState,
-}
-
-impl ClusterAttributes {
-    /// The state of a schedule as of this epoch.
-    pub fn schedule_state(&self, kind: ScheduleKind) -> ScheduleState {
-        match kind {
-            ScheduleKind::Backups => (&self.backups).into(),
-            ScheduleKind::RestorePoints => (&self.restore_points).into(),
-        }
-    }
 }
 
 impl Encode for ClusterAttributes {

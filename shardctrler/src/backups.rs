@@ -139,7 +139,8 @@ impl BackupState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::schedule::{ScheduleState, TEXT_CHARS_MAX};
+    use crate::schedule::TEXT_CHARS_MAX;
+    use crate::schedule_state::ScheduleState;
 
     const HOUR_MS: u64 = 3_600_000;
 

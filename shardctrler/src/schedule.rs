@@ -1,9 +1,5 @@
 //! A schedule of dated backups or of restore points. A cluster has at most one of each kind.
 
-mod state;
-
-pub use state::ScheduleState;
-
 use crate::retention::Retention;
 use bincode::de::Decoder;
 use bincode::enc::Encoder;
@@ -15,8 +11,8 @@ use std::ops::RangeInclusive;
 /// The longest destination, retention rule, location and error.
 pub const TEXT_CHARS_MAX: usize = 512;
 
-const HOUR_MS: u64 = 3_600_000;
-const DAY_MS: u64 = 24 * HOUR_MS;
+pub(crate) const HOUR_MS: u64 = 3_600_000;
+pub(crate) const DAY_MS: u64 = 24 * HOUR_MS;
 
 /// The bits of the byte that ends a stored schedule, unless its tiers follow.
 const WITHOUT_FILES: u8 = 1;
@@ -128,7 +124,7 @@ impl BackupSchedule {
     }
 
     /// The start of the period after the one that holds `ms`.
-    fn next_period_ms(&self, ms: u64) -> u64 {
+    pub(crate) fn next_period_ms(&self, ms: u64) -> u64 {
         let elapsed =
             (i128::from(ms) - i128::from(self.offset_ms)).checked_rem_euclid(self.interval_ms.into());
         ms.saturating_add(self.interval_ms - elapsed.unwrap_or(0) as u64)

@@ -64,7 +64,7 @@ pub struct BackupOptions {
     pub since: Option<BaseBackupChoice>,
     /// Whether to create a subfolder that is named after the nodes' time.
     pub dated: bool,
-    /// Which dated backups [`maintain_backups`] keeps. It also limits the length of a chain.
+    /// Which dated backups [`prune_backups`] keeps. It also limits the length of a chain.
     pub keep: Option<Retention>,
     /// Bytes per second, above 0; `None` gives way to clients.
     pub rate: Option<u64>,
@@ -99,21 +99,27 @@ pub fn take_backup<'a>(
     Box::pin(write_backup(context, options))
 }
 
-/// Removes the dated backups that the `new` one displaces, and verifies some of the others. Returns the damage in those.
-///
-/// # Errors
-/// Only [`Error::NewBackupDamaged`] concerns the new one.
-pub async fn maintain_backups(
+/// Removes the dated backups that the `new` one displaces. Only [`Error::NewBackupDamaged`] concerns that one.
+pub async fn prune_backups(
+    context: &Context,
+    options: &BackupOptions,
+    new: &BackupReport,
+) -> Result<(), Error> {
+    if options.keep.is_none() || !may_prune_backups(context).await? {
+        return Ok(());
+    }
+    let shelf = DatedBackupsFolder::new(&options.folder, options.keep.clone(), &*context.observer);
+    shelf.prune_old_backups(&options.folder.with_address(&new.folder)).await
+}
+
+/// Verifies some of the dated backups before the `new` one, and returns the damage in those.
+pub async fn scrub_backups(
     context: &Context,
     options: &BackupOptions,
     new: &BackupReport,
 ) -> Result<Vec<String>, Error> {
     let Some(number) = new.manifest.number() else { return Ok(Vec::new()) };
-    let shelf = DatedBackupsFolder::new(&options.folder, options.keep.clone(), &*context.observer);
-    if options.keep.is_some() && may_prune_backups(context).await? {
-        shelf.prune_old_backups(&options.folder.with_address(&new.folder)).await?;
-    }
-    shelf.scrub_older_backups(number).await
+    DatedBackupsFolder::new(&options.folder, None, &*context.observer).scrub_older_backups(number).await
 }
 
 /// The record of the `new` backup, unless it lacks something.

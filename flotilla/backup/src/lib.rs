@@ -42,7 +42,8 @@ mod store;
 pub use automation::{AutomationReport, TakeOverReport, end_pauses, list_automations, take_over_cluster};
 pub use backup::node_disk::{NodeDisk, node_free_bytes_min};
 pub use backup::{
-    BackupOptions, BaseBackupChoice, good_backup_record, maintain_backups, record_good_backup, take_backup,
+    BackupOptions, BaseBackupChoice, good_backup_record, prune_backups, record_good_backup, scrub_backups,
+    take_backup,
 };
 pub use check::{BackupCheckReport, check_backup};
 pub use cluster::connector::{AdminCall, AdminOptions, AdminReply, Connector, Context};

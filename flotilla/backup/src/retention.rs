@@ -11,11 +11,11 @@ pub(crate) mod rollback;
 
 use crate::error::Error;
 use crate::format::checksums::FileProblem;
-use crate::format::manifest::{BackupOrderPosition, CHAIN_MAX, StoredBackup};
+use crate::format::manifest::{BackupManifest, BackupOrderPosition, CHAIN_MAX, StoredBackup};
 use crate::observer::Observer;
 use crate::observer::{Stage, report_liveness};
 use crate::store::path::{BackupPath, MANIFEST};
-use crate::store::point_name::{PointName, parse_time_in_name};
+use crate::store::point_name::{DAMAGED, PointName, parse_time_in_name};
 use crate::store::s3::S3Folder;
 use base::{BaseBackup, warn_full_backup};
 use chain_verifier::{ChainVerifier, VerificationDepth};
@@ -25,7 +25,7 @@ use common::sort::SortIndirect;
 use common::units::to_millis;
 use history::{HistoryEntry, judge_history};
 use jiff::Timestamp;
-use removal::{REMOVED, is_absent, remove_if};
+use removal::{REMOVED, ignore_absence, is_absent, remove_if};
 use rollback::{pin_name, revision_ahead};
 use shardctrler::Retention;
 use std::collections::BTreeSet;
@@ -122,15 +122,13 @@ impl<'a> DatedBackupsFolder<'a> {
 
     /// The place of a backup that follows the `earlier` ones at `taken_ms`.
     pub(crate) fn next_position(&self, earlier: &[StoredBackup], taken_ms: u64) -> BackupOrderPosition {
-        let recorded_ms = earlier.last().map_or(taken_ms, |last| {
-            let (last_ms, tiers) =
-                (last.manifest.taken_ms.min(taken_ms), self.keep.as_ref().filter(|it| it.count().is_none()));
-            let gap_ms = tiers
-                .map_or(taken_ms - last_ms, |it| it.counted_gap_ms(last_ms, taken_ms, it.longest_period()));
-            describe_entry(last).recorded_ms.saturating_add(gap_ms)
-        });
-        let number = earlier.last().and_then(StoredBackup::number).unwrap_or(0).saturating_add(1);
-        BackupOrderPosition { number, recorded_ms: Some(recorded_ms) }
+        let tiers = self.keep.as_ref().filter(|rule| rule.count().is_none());
+        BackupOrderPosition {
+            number: earlier.last().and_then(StoredBackup::number).unwrap_or(0).saturating_add(1),
+            recorded_ms: tiers.and_then(|rule| {
+                Some(describe_history(earlier, &taken_at(taken_ms), rule).pop()?.recorded_ms)
+            }),
+        }
     }
 
     /// The base for a backup of the cluster `cluster_id` at `now_ms`; `None` for a full one. Dated backups are never rewritten, so it
@@ -143,12 +141,7 @@ impl<'a> DatedBackupsFolder<'a> {
     ) -> Option<BaseBackup> {
         let (mut base, mut most) = (earlier.last()?, CHAIN_DEFAULT);
         if let Some(rule) = &self.keep {
-            let mut entries = Vec::from_iter(earlier.iter().map(describe_entry));
-            entries.push(HistoryEntry {
-                recorded_ms: self.next_position(earlier, now_ms).recorded_ms?,
-                ..describe_entry(base)
-            });
-            let mut verdicts = judge_history(&entries, rule);
+            let mut verdicts = judge_history(&describe_history(earlier, &taken_at(now_ms), rule), rule);
             let tier = verdicts.pop()?.tier;
             base = &earlier[verdicts.iter().rposition(|it| it.tier >= tier)?];
             let periods = rule.age_max().checked_div(to_millis(rule.longest_period()));
@@ -222,30 +215,40 @@ impl<'a> DatedBackupsFolder<'a> {
         Ok(())
     }
 
-    /// Verifies one or two of the backups before `made`, so that all get their turn. Returns the damage that it finds.
+    /// Verifies one or two of the backups before `made`, so that all get their turn, and returns the damage. A marker beside a damaged
+    /// one makes every run look at it, until it is repaired or gone.
     pub(crate) async fn scrub_older_backups(&self, made: u64) -> Result<Vec<String>, Error> {
         let (backups, mut damage) = (self.list_in_order()?, Vec::new());
-        let (turns, progress) = (
-            (backups.len().next_power_of_two() as u64 / 2).max(1),
-            self.observer.begin_stage(Stage::VerifyFiles),
-        );
+        let is_marker = |name: &String| {
+            name.strip_suffix(DAMAGED).and_then(|it| it.strip_prefix('.')).is_some_and(is_dated_name)
+        };
+        let mut markers = self.list_entry_names()?.into_iter().filter(is_marker).collect_set();
+        let turns = (backups.len().next_power_of_two() as u64 / 2).max(1);
+        let progress = self.observer.begin_stage(Stage::VerifyFiles);
         for (index, backup) in (0..).zip(backups) {
-            let number = backup.number().unwrap_or(index);
+            let (number, marker) =
+                (backup.number().unwrap_or(index), format!(".{}{DAMAGED}", backup.folder_name()));
+            let is_due = markers.contains(&marker) || (number < made && number % turns == made % turns);
             // Another command may just have removed it.
-            if number < made
-                && number % turns == made % turns
-                && let Ok(backup) = backup.lock_shared()
-            {
-                match report_liveness(&*progress, backup.verify_all_files()).await {
-                    Ok(()) => {}
-                    Err(FileProblem::Damaged(why)) => {
-                        damage.push(format!("an earlier backup is damaged: {why}"))
-                    }
-                    Err(FileProblem::Unreadable(why)) => {
-                        self.observer.warn(&format!("cannot verify an earlier backup: {why}"))
-                    }
+            let Some(Ok(backup)) = is_due.then(|| backup.lock_shared()) else { continue };
+            match report_liveness(&*progress, backup.verify_all_files()).await {
+                Ok(()) => continue,
+                Err(FileProblem::Damaged(why)) => {
+                    self.folder
+                        .join(&marker)
+                        .write_plain_file("`flotilla backup check` says how this backup is damaged.\n")
+                        .map_err(|error| self.io_failure(&error))?;
+                    damage.push(format!("an earlier backup is damaged, so neither it nor those that build on it restore: {why}"));
+                }
+                Err(FileProblem::Unreadable(why)) => {
+                    self.observer.warn(&format!("cannot verify an earlier backup: {why}"))
                 }
             }
+            markers.remove(&marker);
+        }
+        for marker in markers {
+            ignore_absence(self.folder.join(marker).remove_plain_file())
+                .map_err(|error| self.io_failure(&error))?;
         }
         Ok(damage)
     }
@@ -280,12 +283,11 @@ async fn select_displaced<'a>(
     if !verifier.is_intact(made).await {
         return Err(Error::NewBackupDamaged(made.folder.address.clone()));
     }
-    let mut entries = Vec::from_iter(earlier.iter().map(|backup| {
+    let mut entries = describe_history(earlier, &made.manifest, rule);
+    for (entry, backup) in entries.iter_mut().zip(earlier) {
         let is_alike = backup.manifest.is_partial() == made.manifest.is_partial();
-        let counts = is_alike && backup.number().is_some() && may_displace(made, backup);
-        HistoryEntry { counts, ..describe_entry(backup) }
-    }));
-    entries.push(describe_entry(made));
+        entry.counts = is_alike && backup.number().is_some() && may_displace(made, backup);
+    }
     // Only those that stay are read. Each that proves to be broken may leave its place to another.
     let (mut old, mut staying) = 'judged: loop {
         let (mut old, mut staying) = (Vec::new(), protected.to_vec());
@@ -315,10 +317,41 @@ async fn select_displaced<'a>(
     Ok(old)
 }
 
-/// As if it were intact.
-fn describe_entry(StoredBackup { manifest, .. }: &StoredBackup) -> HistoryEntry {
-    let recorded_ms = manifest.position.and_then(|it| it.recorded_ms).unwrap_or(manifest.taken_ms);
-    HistoryEntry { recorded_ms, coverage: manifest.into(), is_intact: true, counts: true }
+/// The `earlier` backups and the `latest`, as if all were intact. Only one that was taken under tiers has stored its recording time.
+/// The others' follow from their gaps, so that none of them lets an outage or a wrong clock age the history.
+fn describe_history(
+    earlier: &[StoredBackup],
+    latest: &BackupManifest,
+    rule: &Retention,
+) -> Vec<HistoryEntry> {
+    let (mut entries, mut shift_ms) = (Vec::<HistoryEntry>::new(), 0);
+    let mut previous: Option<(&BackupManifest, u64)> = None;
+    let stored_ms = |manifest: &BackupManifest| manifest.position?.recorded_ms;
+    for manifest in earlier.iter().map(|backup| &backup.manifest).chain([latest]) {
+        let recorded_ms = previous.map_or(manifest.taken_ms, |(last, last_ms)| {
+            last_ms.saturating_add(match stored_ms(last).zip(stored_ms(manifest)) {
+                Some((from_ms, to_ms)) => to_ms.saturating_sub(from_ms),
+                None => rule.counted_gap_ms(
+                    last.taken_ms.min(manifest.taken_ms),
+                    manifest.taken_ms,
+                    rule.longest_period(),
+                ),
+            })
+        });
+        // The periods must begin where they did before older backups were removed.
+        shift_ms = stored_ms(manifest).map_or(shift_ms, |ms| ms.wrapping_sub(recorded_ms).cast_signed());
+        previous = Some((manifest, recorded_ms));
+        entries.push(HistoryEntry { recorded_ms, coverage: manifest.into(), is_intact: true, counts: true });
+    }
+    entries
+        .iter_mut()
+        .for_each(|entry| entry.recorded_ms = entry.recorded_ms.saturating_add_signed(shift_ms));
+    entries
+}
+
+/// Stands for a backup that is not written yet.
+fn taken_at(taken_ms: u64) -> BackupManifest {
+    BackupManifest { taken_ms, ..BackupManifest::default() }
 }
 
 fn sort_by_number(backups: &mut [StoredBackup]) {

@@ -14,7 +14,7 @@ use crate::server::backup_runner::{DAMAGED_EXIT_CODE, RunnerMessage};
 use clap::{Args, Subcommand};
 use flotilla_backup::{
     BackupOptions, BackupPath, BaseBackupChoice, NodeDisk, check_backup, delete_backup, good_backup_record,
-    maintain_backups, record_good_backup, take_backup,
+    prune_backups, record_good_backup, scrub_backups, take_backup,
 };
 use parent::{ParentObserver, send_to_parent, terminate_with_parent};
 use rustix::process::{getpriority_process, setpriority_process};
@@ -269,16 +269,12 @@ async fn run_backup_command(args: &BackupArgs, folder: &Path) -> Result<(), Fail
     let mut signals = ShutdownSignalReceiver::install_handlers()?;
     let options = BackupOptions { folder: interruptible(options.folder)?, ..options };
     let backup = run_until_signal(&mut signals, take_backup(&context, &options), NOTHING_WRITTEN).await?;
-    let pruning = Box::pin(async { Ok(maintain_backups(&context, &options, &backup).await) });
+    let pruning = Box::pin(async { Ok(prune_backups(&context, &options, &backup).await) });
     // The new backup is reported even if the old ones cannot be removed.
     let pruned = match run_until_signal(&mut signals, pruning, ", old backups stay").await {
         Ok(Err(error @ flotilla_backup::Error::NewBackupDamaged(_))) => return Err(into_failure(error)),
         pruned => pruned.and_then(|pruned| pruned.map_err(into_failure)),
     };
-    let pruned = pruned.and_then(|damage| match damage.is_empty() {
-        true => Ok(()),
-        false => Err(Failure::Exit(DAMAGED_EXIT_CODE, damage.join("\n"))),
-    });
     let good = good_backup_record(&options, &backup);
     let printed = if args.scheduled {
         let gaps = describe_gaps(&backup.manifest);
@@ -293,6 +289,20 @@ async fn run_backup_command(args: &BackupArgs, folder: &Path) -> Result<(), Fail
         }
         let (text, made) = summarize_backup(&backup.manifest, &backup.folder);
         print_summary(args.output, text, made, &backup.manifest)
+    };
+    // Last, so that the new backup counts even if an old file hangs.
+    let pruned = match pruned {
+        Ok(()) => {
+            let scrubbing = Box::pin(scrub_backups(&context, &options, &backup));
+            run_until_signal(&mut signals, scrubbing, ", the new backup stays").await.and_then(|damage| {
+                if damage.is_empty() {
+                    Ok(())
+                } else {
+                    Err(Failure::Exit(DAMAGED_EXIT_CODE, damage.join("\n")))
+                }
+            })
+        }
+        failed => failed,
     };
     match (printed, pruned) {
         (Err(Failure::Exit(code, damage)), Err(why)) => Err(Failure::Exit(code, format!("{damage}\n{why}"))),

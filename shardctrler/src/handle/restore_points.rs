@@ -2,7 +2,8 @@
 
 use super::{ControllerHandle, ExecuteError};
 use crate::api::{ControllerRpcRequest, ControllerRpcResponse};
-use crate::schedule::{ScheduleKind, ScheduleState};
+use crate::schedule::ScheduleKind;
+use crate::schedule_state::ScheduleState;
 use std::sync::PoisonError;
 use std::time::Duration;
 

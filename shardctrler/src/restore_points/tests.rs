@@ -2,7 +2,7 @@
 
 use super::RestorePointChange::{Claim, Fail, Record, Report, Schedule};
 use super::*;
-use crate::schedule::ScheduleState;
+use crate::schedule_state::ScheduleState;
 
 fn schedule(interval_ms: u64, now_ms: u64) -> RestorePointChange {
     let schedule = RestorePointSchedule { destination: "/p".into(), interval_ms, ..Default::default() };

@@ -272,7 +272,7 @@ impl BackupManifest {
 pub(crate) struct BackupOrderPosition {
     /// One more than the highest number in the folder when the backup began.
     pub(crate) number: u64,
-    /// As [`PointPosition::recorded_ms`]. Before 0.1.6, the backup's own time stands for it.
+    /// As [`PointPosition::recorded_ms`], if it was taken under a rule with tiers.
     #[serde(default)]
     pub(crate) recorded_ms: Option<u64>,
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::format::draft::PartialBackupGuard;
-use crate::format::manifest::{BackupManifest, BaseBackupRef};
+use crate::format::manifest::BaseBackupRef;
 use crate::format::parts::PartChecksum;
 use crate::observer::Silent;
 use crate::retention::rollback::check_not_rolled_back;
@@ -296,14 +296,17 @@ fn unnumbered_backups_displace_none() {
     assert_eq!(names(path), [day(5), day(6)]);
 }
 
-/// Tiers thin out a chain of nightly backups, which each stay restorable, and an outage of a year leaves the history.
+/// Tiers thin out a chain of nightly backups, which each stay restorable, and an outage of a year leaves the history, even
+/// if a backup without a rule ends it.
 #[test]
 fn tiers_thin_out_dated_backups() {
     const DAY_MS: u64 = 86_400_000;
     let folder = tempfile::tempdir().unwrap();
-    let shelf = DatedBackupsFolder::new(folder.path(), "1d:7d,7d:70d".parse().ok(), &Silent);
+    let [nightly, by_hand] =
+        ["1d:7d,7d:70d".parse().ok(), None].map(|rule| DatedBackupsFolder::new(folder.path(), rule, &Silent));
     let mut days = Vec::new();
-    for today in (7..=147).chain([512]) {
+    for today in (7..=147).chain([512, 513]) {
+        let shelf = if today == 512 { &by_hand } else { &nightly };
         let (earlier, taken_ms) = (shelf.list_in_order().unwrap(), today * DAY_MS);
         let since = shelf.choose_base(&earlier, None, taken_ms).map(|base| base.sibling_reference().unwrap());
         let (format, position) =
@@ -320,24 +323,32 @@ fn tiers_thin_out_dated_backups() {
         );
         days = Vec::from_iter(kept.iter().map(|it| it.manifest.taken_ms / DAY_MS));
         let mut promised = (7..=today).filter(|day| today - day <= if day % 7 == 0 { 70 } else { 7 });
-        assert!(today == 512 || promised.all(|day| days.contains(&day)), "{today}: {days:?}");
+        assert!(today >= 512 || promised.all(|day| days.contains(&day)), "{today}: {days:?}");
     }
-    assert_eq!(days, [84, 91, 98, 105, 112, 119, 126, 133, 140, 147, 512]);
+    assert_eq!(days, [84, 91, 98, 105, 112, 119, 126, 133, 140, 147, 512, 513]);
 }
 
-/// Damage in any earlier backup is found by a later run, although nothing builds on it and nothing is pruned.
+/// Damage in any earlier backup is found by a later run, although nothing builds on it and nothing is pruned. Every run then reports
+/// it, until the backup is repaired or gone.
 #[tokio::test]
 async fn all_backups_are_scrubbed_in_turn() {
     let folder = tempfile::tempdir().unwrap();
-    let (shelf, mut found) = (DatedBackupsFolder::new(folder.path(), None, &Silent), Vec::new());
+    let (path, mut found) = (folder.path(), Vec::new());
+    let shelf = DatedBackupsFolder::new(path, None, &Silent);
     for number in 1..=16 {
-        let made = put_with_part(folder.path(), number, BackupManifest::default());
-        let damage = shelf.scrub_older_backups(number.into()).await.unwrap();
-        assert!(damage.len() <= 2, "{damage:?}");
-        found.extend(damage);
+        let made = put_with_part(path, number, BackupManifest::default());
+        let earlier = std::mem::replace(&mut found, shelf.scrub_older_backups(number.into()).await.unwrap());
+        assert!(
+            found.len() <= earlier.len() + 2 && earlier.iter().all(|why| found.contains(why)),
+            "{found:?}"
+        );
         std::fs::write(made.join("part"), "rot!").unwrap();
     }
     assert!((1..=8).all(|number| found.iter().any(|why| why.contains(&day(number)))), "{found:?}");
+    std::fs::remove_dir_all(path.join(day(1))).unwrap();
+    (2..=16).for_each(|number| std::fs::write(path.join(day(number)).join("part"), "keys").unwrap());
+    assert!(shelf.scrub_older_backups(17).await.unwrap().is_empty());
+    assert_eq!(names(path), Vec::from_iter((2..=16).map(day)));
 }
 
 /// Two concurrent backups do not prune each other, and a name that is taken is not reused.

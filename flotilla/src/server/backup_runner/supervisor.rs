@@ -12,6 +12,7 @@ use futures_util::future::BoxFuture;
 use proto::NodeId;
 use shardctrler::{ClusterChange, RecorderReport, ScheduleKind, ScheduleState};
 use std::convert::Infallible;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -69,12 +70,13 @@ pub(super) trait ScheduleNode: Sync {
 
 /// Also keeps the node's copy of the state current, which its metrics show.
 pub(super) async fn follow_schedule(id: NodeId, node: &dyn ScheduleNode) -> Infallible {
+    let claimed_term = &AtomicU64::new(0);
     loop {
         let Some(state) = node.fetch_state().await else {
             sleep(TURN_DELAY).await;
             continue;
         };
-        let term = Term { id, node, failures: watch::Sender::new(state.failures), state };
+        let term = Term { id, node, claimed_term, failures: watch::Sender::new(state.failures), state };
         let may_run = node.is_enabled() && term.state.schedule.is_some();
         tokio::select! {
             () = term.watch_runner() => {}
@@ -94,6 +96,8 @@ pub(super) async fn follow_schedule(id: NodeId, node: &dyn ScheduleNode) -> Infa
 struct Term<'a> {
     id: NodeId,
     node: &'a dyn ScheduleNode,
+    /// The term that this process has last asked for. The state shows whether it got it, even if the reply was lost.
+    claimed_term: &'a AtomicU64,
     /// As this node first saw it.
     state: ScheduleState,
     /// The runner's current failures in a row.
@@ -141,9 +145,13 @@ impl Term<'_> {
     async fn run_schedule(&self) {
         let (schedule, report) = (self.state.kind.noun(), watch::Sender::default());
         tracing::info!(node = %self.id, schedule, "this node runs the schedule");
+        let is_inherited = self.state.kind == ScheduleKind::Backups
+            && self.claimed_term.load(Ordering::Relaxed) != self.state.term;
         let error = tokio::select! {
             // A child's last point is sent before its end.
             biased;
+            // The backup may have caused the restart, so the next node tries.
+            () = std::future::ready(()), if is_inherited => Some("the node restarted during the backup".to_owned()),
             () = self.send_heartbeats(report.subscribe()) => Some("the node lost contact with the controller".to_owned()),
             ended = self.node.run(&self.state, &report) => ended.err(),
         };
@@ -187,8 +195,11 @@ impl Term<'_> {
     async fn claim_when_useful(&self) {
         let is_recorder = self.state.kind == ScheduleKind::RestorePoints;
         if self.state.runner.is_none() {
+            // The last run may have failed only in part. Its backoff must not delay the next period's backup.
+            let delay =
+                if self.is_due() { self.claim_delay(&self.state) } else { self.turn_delay(&self.state) };
             self.wait_until_due().await;
-            sleep(self.claim_delay(&self.state)).await;
+            sleep(delay).await;
         }
         let mut delays =
             Backoff::new(if is_recorder { self.heartbeat_interval() } else { TURN_DELAY }, PROBE_DELAY_MAX);
@@ -198,8 +209,11 @@ impl Term<'_> {
                 (true, None) => self.probe().await,
                 (false, runner) => runner.is_none() && self.is_due(),
             };
-            if is_useful && self.node.send_change(self.state.claim(self.id, self.node.now_ms())).await {
-                return;
+            if is_useful {
+                self.claimed_term.store(self.state.term.wrapping_add(1), Ordering::Relaxed);
+                if self.node.send_change(self.state.claim(self.id, self.node.now_ms())).await {
+                    return;
+                }
             }
             sleep(delays.next_delay()).await;
         }

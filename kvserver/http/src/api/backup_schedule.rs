@@ -16,6 +16,7 @@ use proto::{ControllerError, Right};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use shardctrler::{BackupSchedule, Retention, ScheduleKind, ScheduleState, TEXT_CHARS_MAX};
+use std::path::Path;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -114,7 +115,8 @@ impl ScheduleRequestJson {
 fn describe_loss(state: &ScheduleState, new: &BackupSchedule) -> Option<String> {
     let (rule, noun, destination) = (new.retention()?, state.kind.noun(), &new.destination);
     let old = state.schedule.as_ref();
-    let is_moved = old.is_some_and(|old| old.destination != *destination) && state.last_good.is_some();
+    let is_moved = old.is_some_and(|old| Path::new(&old.destination) != Path::new(destination))
+        && (state.has_used_destination || state.last_good.is_some());
     let reason = match old.and_then(|old| Some((old.retention()?, old.interval_ms))) {
         Some((old, _)) if !rule.keeps_all_of(&old) => format!("the schedule keeps {old}"),
         Some((_, interval_ms)) if !is_moved => {

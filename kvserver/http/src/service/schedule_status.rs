@@ -8,7 +8,7 @@ use shardctrler::{BackupSchedule, ScheduleKind, ScheduleState};
 
 /// The schedule of backups or of restore points, and what it has done.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "ScheduleStatus")]
+#[schemars(rename = "BackupScheduleStatus")]
 pub struct ScheduleStatusJson {
     #[serde(flatten)]
     outcome: OutcomeJson,
@@ -32,6 +32,7 @@ pub struct ScheduleStatusJson {
 /// Each route has its own names for these. The fields are required, which tells the two apart.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
+#[schemars(rename = "BackupOutcome")]
 enum OutcomeJson {
     Backups {
         /// The folder or address of the last backup that lacks nothing, scheduled or not.
@@ -69,7 +70,7 @@ pub struct BackupScheduleJson {
 /// Which backups or points stay, besides those that they build on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged, expecting = "expected a count, or a rule such as 1d:14d")]
-#[schemars(rename = "Retention")]
+#[schemars(rename = "BackupRetention")]
 pub enum RetentionJson {
     /// So many of the latest.
     Count(

@@ -240,3 +240,13 @@ async fn a_backup_passes_only_from_a_dead_node() {
     }
     assert_eq!(cluster.lock().unwrap().starts, [1, 2]);
 }
+
+/// A node that finds a backup of its own after a restart passes it on.
+#[tokio::test(start_paused = true)]
+async fn a_restart_fails_the_backup() {
+    let mut cluster = FakeCluster { backups: Some(BackupState::default()), ..FakeCluster::default() };
+    let schedule = ScheduleKind::Backups.default_schedule("/p".into());
+    assert!(cluster.apply(ScheduleKind::Backups.set_schedule(Some(schedule), 0)));
+    assert!(cluster.apply(cluster.view().claim(NodeId(1), 0)));
+    assert_eq!(run_for(5, cluster).await.lock().unwrap().starts, [2]);
+}

@@ -1,10 +1,11 @@
 //! The state of either schedule, and the changes that its nodes ask for. This is all that the nodes, routes and metrics see of the
 //! two stored forms.
 
-use super::{BackupRecord, BackupSchedule, DAY_MS, HOUR_MS, ScheduleKind};
+use crate::attributes::ClusterAttributes;
 use crate::backups::{BackupChange, BackupRun, BackupState};
 use crate::cluster_change::ClusterChange;
 use crate::restore_points::{RecorderReport, RestorePointChange, RestorePointState};
+use crate::schedule::{BackupRecord, BackupSchedule, DAY_MS, HOUR_MS, ScheduleKind};
 use proto::NodeId;
 
 /// A recorded time that is further ahead than this came from a wrong clock.
@@ -58,7 +59,7 @@ impl From<&BackupState> for ScheduleState {
             last_good: state.last_good.clone(),
             completed: state.completed,
             has_used_destination: state.completed.is_some(),
-            has_history: state.version > 0 && state.last_good.is_some(),
+            has_history: state.version > 0,
             scheduled_since_ms: state.scheduled_since_ms,
             command_interval_ms: None,
         }
@@ -82,6 +83,16 @@ impl From<&RestorePointState> for ScheduleState {
             has_history: !state.is_unused(),
             scheduled_since_ms: state.scheduled_since_ms,
             command_interval_ms: state.command_interval_ms,
+        }
+    }
+}
+
+impl ClusterAttributes {
+    /// The state of a schedule as of this epoch.
+    pub fn schedule_state(&self, kind: ScheduleKind) -> ScheduleState {
+        match kind {
+            ScheduleKind::Backups => (&self.backups).into(),
+            ScheduleKind::RestorePoints => (&self.restore_points).into(),
         }
     }
 }
