@@ -153,7 +153,7 @@ impl Term<'_> {
             // The backup may have caused the restart, so the next node tries.
             () = std::future::ready(()), if is_inherited => Some("the node restarted during the backup".to_owned()),
             () = self.send_heartbeats(report.subscribe()) => Some("the node lost contact with the controller".to_owned()),
-            ended = self.node.run(&self.state, &report) => ended.err(),
+            ended = async { self.node.run(&self.state, &report).await } => ended.err(),
         };
         let report = report.borrow().clone();
         let location = report.new_point.as_ref().map(|point| point.location.as_str());

@@ -59,25 +59,36 @@ fn schedule_routes<const KIND: usize>([get, set, remove]: [(&'static str, &'stat
     ]
 }
 
-/// The fields to change. One that is omitted or null stays as it is, or has its default in a new schedule.
+/// The fields to change. One that is omitted stays as it is, or has its default in a new schedule.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "BackupScheduleRequest")]
 struct ScheduleRequestJson {
     /// An absolute path or an `s3://` address; a new schedule needs it. The nodes write to a subfolder named after the cluster's id.
-    #[schemars(length(max = TEXT_CHARS_MAX), regex(pattern = "^(/|s3://)"))]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String", length(max = TEXT_CHARS_MAX), regex(pattern = "^(/|s3://)"))]
     destination: Option<String>,
     /// The time between two backups, by default a day; or between two restore points, by default a minute and at most a day.
-    #[serde(default, deserialize_with = "deserialize_optional_integer")]
-    #[schemars(range(min = 1_000, max = *ScheduleKind::Backups.interval_ms_range().end()))]
+    #[serde(
+        default,
+        deserialize_with = "deserialize_optional_integer",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schemars(with = "u64", range(min = 1_000, max = *ScheduleKind::Backups.interval_ms_range().end()))]
     interval_ms: Option<u64>,
     /// Backups are due this long after each multiple of the interval since 1970; default three hours. Restore points take none.
-    #[serde(default, deserialize_with = "deserialize_optional_integer")]
-    #[schemars(range(max = u64::MAX))]
+    #[serde(
+        default,
+        deserialize_with = "deserialize_optional_integer",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[schemars(with = "u64", range(max = u64::MAX))]
     offset_ms: Option<u64>,
     /// By default 7 for backups, and the folder's last rule for restore points.
     keep: Option<RetentionJson>,
     /// Whether to leave out files, topics, logs and metrics; default false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "bool")]
     without_files: Option<bool>,
 }
 

@@ -3,15 +3,25 @@
 use super::metrics::{MetricKind, MetricsText};
 use crate::json_integer::deserialize_integer;
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use shardctrler::{BackupSchedule, ScheduleKind, ScheduleState};
 
 /// The schedule of backups or of restore points, and what it has done.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "BackupScheduleStatus")]
+#[schemars(rename = "BackupStatus")]
 pub struct ScheduleStatusJson {
-    #[serde(flatten)]
-    outcome: OutcomeJson,
+    /// For backups: the folder or address of the last one that lacks nothing, scheduled or not.
+    #[serde(default, deserialize_with = "deserialize_present", skip_serializing_if = "Option::is_none")]
+    last_good: Option<Option<String>>,
+    /// For backups: the node and the error of the last run, if it failed.
+    #[serde(default, deserialize_with = "deserialize_present", skip_serializing_if = "Option::is_none")]
+    last_failure: Option<Option<String>>,
+    /// For restore points, in place of `last_good`.
+    #[serde(default, deserialize_with = "deserialize_present", skip_serializing_if = "Option::is_none")]
+    last_point: Option<Option<String>>,
+    /// For restore points: why none has followed the last.
+    #[serde(default, deserialize_with = "deserialize_present", skip_serializing_if = "Option::is_none")]
+    last_error: Option<Option<String>>,
     /// The age of the last one that lacks nothing. Without one, the age of the schedule.
     pub age_ms: Option<u64>,
     /// Whether that exceeds two intervals and an hour for backups, or three intervals and five minutes for restore points.
@@ -29,25 +39,11 @@ pub struct ScheduleStatusJson {
     pub is_encrypted: Option<bool>,
 }
 
-/// Each route has its own names for these. The fields are required, which tells the two apart.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(untagged)]
-#[schemars(rename = "BackupOutcome")]
-enum OutcomeJson {
-    Backups {
-        /// The folder or address of the last backup that lacks nothing, scheduled or not.
-        #[serde(deserialize_with = "Option::deserialize")]
-        last_good: Option<String>,
-        /// The node and the error of the last run, if it failed.
-        last_failure: Option<String>,
-    },
-    RestorePoints {
-        /// The folder or address of the last point that lacks nothing, scheduled or not.
-        #[serde(deserialize_with = "Option::deserialize")]
-        last_point: Option<String>,
-        /// Why no point has followed it.
-        last_error: Option<String>,
-    },
+/// Tells a null from a field that only the other route has.
+fn deserialize_present<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Option<String>>, D::Error> {
+    Option::deserialize(deserializer).map(Some)
 }
 
 /// Where and how often the nodes write, and what stays.
@@ -59,7 +55,8 @@ pub struct BackupScheduleJson {
     /// The time between two backups or points.
     pub interval_ms: u64,
     /// Backups are due this long after each multiple of the interval since 1970; absent for restore points.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u64")]
     pub offset_ms: Option<u64>,
     /// Null for the rule of a folder of restore points.
     pub keep: Option<RetentionJson>,
@@ -131,13 +128,12 @@ impl ScheduleStatusJson {
             None => error,
         });
         let age_ms = state.age_ms(now_ms);
+        let is_dated = state.kind == ScheduleKind::Backups;
         Self {
-            outcome: match state.kind {
-                ScheduleKind::Backups => OutcomeJson::Backups { last_good: last, last_failure: error },
-                ScheduleKind::RestorePoints => {
-                    OutcomeJson::RestorePoints { last_point: last, last_error: error }
-                }
-            },
+            last_good: is_dated.then(|| last.clone()),
+            last_failure: is_dated.then(|| error.clone()),
+            last_point: (!is_dated).then_some(last),
+            last_error: (!is_dated).then_some(error),
             age_ms,
             is_overdue: state.age_limit_ms().is_some_and(|limit_ms| age_ms > Some(limit_ms)),
             schedule: BackupScheduleJson::from_state(state),
@@ -150,24 +146,17 @@ impl ScheduleStatusJson {
 
     /// Which schedule it is of.
     pub fn kind(&self) -> ScheduleKind {
-        match self.outcome {
-            OutcomeJson::Backups { .. } => ScheduleKind::Backups,
-            OutcomeJson::RestorePoints { .. } => ScheduleKind::RestorePoints,
-        }
+        if self.last_good.is_some() { ScheduleKind::Backups } else { ScheduleKind::RestorePoints }
     }
 
     /// The location of the last backup or point that lacks nothing.
     pub fn last_good(&self) -> Option<&str> {
-        let (OutcomeJson::Backups { last_good, .. }
-        | OutcomeJson::RestorePoints { last_point: last_good, .. }) = &self.outcome;
-        last_good.as_deref()
+        self.last_good.as_ref().or(self.last_point.as_ref())?.as_deref()
     }
 
     /// Why the last attempt failed or left a gap.
     pub fn last_error(&self) -> Option<&str> {
-        let (OutcomeJson::Backups { last_failure: last_error, .. }
-        | OutcomeJson::RestorePoints { last_error, .. }) = &self.outcome;
-        last_error.as_deref()
+        self.last_failure.as_ref().or(self.last_error.as_ref())?.as_deref()
     }
 }
 
