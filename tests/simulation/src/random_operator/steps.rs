@@ -129,7 +129,7 @@ async fn change_groups(session: &mut OperatorSession, map: &ClusterMap) {
     }
 }
 
-/// The first attempt may lack `--join`, or use another node's disk image. Either directory is then replaced.
+/// The first attempt may lack `--join`, which leaves the directory empty, or use another node's disk image, which is then replaced.
 async fn add_node(session: &mut OperatorSession) {
     let template = session.any_host();
     let id = session.hosts.add(SeedSetting::Join);
@@ -141,8 +141,6 @@ async fn add_node(session: &mut OperatorSession) {
             session.take_down(id).await;
             session.hosts.host(id).seeds = SeedSetting::Join;
             session.start(id, "the same disk");
-            session.pause(1_000..6_000).await;
-            session.swap_disk(id, new_disk(), "an empty disk").await;
         }
         1 => {
             let image = copy_disk(session, template);
