@@ -233,6 +233,7 @@ impl<'a> DatedBackupsFolder<'a> {
             let Some(Ok(backup)) = is_due.then(|| backup.lock_shared()) else { continue };
             match report_liveness(&*progress, backup.verify_all_files()).await {
                 Ok(()) => continue,
+                Err(FileProblem::Damaged(_)) if self.is_removed(&backup)? => continue,
                 Err(FileProblem::Damaged(why)) => {
                     self.folder
                         .join(&marker)
@@ -251,6 +252,13 @@ impl<'a> DatedBackupsFolder<'a> {
                 .map_err(|error| self.io_failure(&error))?;
         }
         Ok(damage)
+    }
+
+    /// Asks the store itself, because a bucket's client remembers the manifests that it has read.
+    fn is_removed(&self, backup: &StoredBackup) -> Result<bool, Error> {
+        let read = self.folder.read_plain_files(&[backup.folder.join(MANIFEST)]);
+        let manifests = read.map_err(|error| self.io_failure(&error))?;
+        Ok(manifests.iter().any(|manifest| manifest.as_ref().is_err_and(is_absent)))
     }
 
     /// Whether the store refuses or fails to return a dated backup's manifest.
