@@ -23,7 +23,7 @@ use common::btree::CollectBTree;
 use common::path::parent_folder;
 use common::sort::SortIndirect;
 use common::units::to_millis;
-use history::{HistoryEntry, judge_history};
+use history::{RetentionCandidate, judge_history};
 use jiff::Timestamp;
 use removal::{REMOVED, ignore_absence, is_absent, remove_if};
 use rollback::{pin_name, revision_ahead};
@@ -139,7 +139,8 @@ impl<'a> DatedBackupsFolder<'a> {
         cluster_id: Option<&str>,
         now_ms: u64,
     ) -> Option<BaseBackup> {
-        let (mut base, mut most) = (earlier.last()?, CHAIN_DEFAULT);
+        let mut base = earlier.last()?;
+        let mut most = CHAIN_DEFAULT;
         if let Some(rule) = &self.keep {
             let mut verdicts = judge_history(&describe_history(earlier, &taken_at(now_ms), rule), rule);
             let tier = verdicts.pop()?.tier;
@@ -218,7 +219,8 @@ impl<'a> DatedBackupsFolder<'a> {
     /// Verifies one or two of the backups before `made`, so that all get their turn, and returns the damage. A marker beside a damaged
     /// one makes every run look at it, until it is repaired or gone.
     pub(crate) async fn scrub_older_backups(&self, made: u64) -> Result<Vec<String>, Error> {
-        let (backups, mut damage) = (self.list_in_order()?, Vec::new());
+        let backups = self.list_in_order()?;
+        let mut damage = Vec::new();
         let is_marker = |name: &String| {
             name.strip_suffix(DAMAGED).and_then(|it| it.strip_prefix('.')).is_some_and(is_dated_name)
         };
@@ -298,9 +300,11 @@ async fn select_displaced<'a>(
     }
     // Only those that stay are read. Each that proves to be broken may leave its place to another.
     let (mut old, mut staying) = 'judged: loop {
-        let (mut old, mut staying) = (Vec::new(), protected.to_vec());
+        let mut old = Vec::new();
+        let mut staying = protected.to_vec();
         for (index, verdict) in judge_history(&entries, rule)[..earlier.len()].iter().enumerate().rev() {
-            let (backup, entry) = (&earlier[index], &mut entries[index]);
+            let backup = &earlier[index];
+            let entry = &mut entries[index];
             if (verdict.is_expired || verdict.is_thinned)
                 && !verdict.is_irreplaceable
                 && may_displace(made, backup)
@@ -331,8 +335,9 @@ fn describe_history(
     earlier: &[StoredBackup],
     latest: &BackupManifest,
     rule: &Retention,
-) -> Vec<HistoryEntry> {
-    let (mut entries, mut shift_ms) = (Vec::<HistoryEntry>::new(), 0);
+) -> Vec<RetentionCandidate> {
+    let mut entries = Vec::new();
+    let mut shift_ms = 0;
     let mut previous: Option<(&BackupManifest, u64)> = None;
     let stored_ms = |manifest: &BackupManifest| manifest.position?.recorded_ms;
     for manifest in earlier.iter().map(|backup| &backup.manifest).chain([latest]) {
@@ -349,7 +354,12 @@ fn describe_history(
         // The periods must begin where they did before older backups were removed.
         shift_ms = stored_ms(manifest).map_or(shift_ms, |ms| ms.wrapping_sub(recorded_ms).cast_signed());
         previous = Some((manifest, recorded_ms));
-        entries.push(HistoryEntry { recorded_ms, coverage: manifest.into(), is_intact: true, counts: true });
+        entries.push(RetentionCandidate {
+            recorded_ms,
+            coverage: manifest.into(),
+            is_intact: true,
+            counts: true,
+        });
     }
     entries
         .iter_mut()

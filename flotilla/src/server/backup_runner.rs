@@ -12,7 +12,7 @@ pub(crate) use process::{BackupLauncher, DAMAGED_EXIT_CODE};
 pub(crate) use reader::ChildBackupReader;
 
 use kvserver::NodeApi;
-use local_node::LocalNode;
+use local_node::LocalScheduleNode;
 use proto::NodeId;
 use shardctrler::ScheduleKind;
 use std::convert::Infallible;
@@ -24,7 +24,7 @@ pub(crate) async fn follow_schedules(
     node: &dyn NodeApi,
     launcher: &BackupLauncher,
 ) -> Infallible {
-    let [backups, points] = ScheduleKind::ALL.map(|kind| LocalNode { id, kind, node, launcher });
+    let [backups, points] = ScheduleKind::ALL.map(|kind| LocalScheduleNode { id, kind, node, launcher });
     tokio::select! {
         never = follow_schedule(id, &backups) => never,
         never = follow_schedule(id, &points) => never,

@@ -7,7 +7,7 @@ use crate::error::Error;
 use crate::format::checksums::FileProblem;
 use crate::format::manifest::{BackupManifest, CHAIN_MAX, StoredBackup};
 use crate::observer::Observer;
-use crate::retention::history::Coverage;
+use crate::retention::history::BackupCoverage;
 use crate::retention::removal::is_absent;
 use crate::retention::rollback::PINNED;
 use crate::store::path::{BackupPath, MANIFEST};
@@ -35,7 +35,7 @@ pub(super) struct PointSummary {
     pub(super) stored_bytes: u64,
     pub(super) keys: u64,
     pub(super) bytes: u64,
-    pub(super) coverage: Coverage,
+    pub(super) coverage: BackupCoverage,
 }
 
 /// A point, in the generation that readers use.

@@ -7,7 +7,7 @@
 //! points takes a new full point, so they wait until their changes pay for it, or until they are overdue.
 
 use super::catalog::{CatalogPoint, chain_indexes};
-use crate::retention::history::{HistoryEntry, Verdict, judge_history};
+use crate::retention::history::{RetentionCandidate, RetentionVerdict, judge_history};
 use crate::store::point_name::PointKey;
 use shardctrler::Retention;
 
@@ -106,7 +106,7 @@ pub(super) fn plan_pruning(points: &[CatalogPoint], rule: &Retention) -> Pruning
 fn choose_history_start(
     points: &[CatalogPoint],
     stays: &[bool],
-    verdicts: &[Verdict],
+    verdicts: &[RetentionVerdict],
     age_max: u64,
 ) -> Option<usize> {
     let first_live = (0..points.len()).find(|at| stays[*at] && !verdicts[*at].is_expired)?;
@@ -118,8 +118,8 @@ fn choose_history_start(
     Some(if is_paid_for || is_overdue { first_live } else { full })
 }
 
-fn judge_points(points: &[CatalogPoint], rule: &Retention) -> Vec<Verdict> {
-    let entries = points.iter().map(|point| HistoryEntry {
+fn judge_points(points: &[CatalogPoint], rule: &Retention) -> Vec<RetentionVerdict> {
+    let entries = points.iter().map(|point| RetentionCandidate {
         recorded_ms: point.summary.recorded_ms,
         coverage: point.summary.coverage,
         is_intact: point.is_intact(),

@@ -5,7 +5,7 @@ use shardctrler::Retention;
 
 /// What a backup would bring back.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Coverage {
+pub(crate) struct BackupCoverage {
     /// It lacks no shard, tree or value.
     pub(crate) has_all_keys: bool,
     /// Nor a chunk.
@@ -15,9 +15,9 @@ pub(crate) struct Coverage {
 
 /// One backup, as the rule sees it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct HistoryEntry {
+pub(crate) struct RetentionCandidate {
     pub(crate) recorded_ms: u64,
-    pub(crate) coverage: Coverage,
+    pub(crate) coverage: BackupCoverage,
     /// Whether it restores.
     pub(crate) is_intact: bool,
     /// Whether it may take the place of others. It is then intact.
@@ -26,7 +26,7 @@ pub(crate) struct HistoryEntry {
 
 /// What the rule says of one backup. Those that others build on must stay too.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Verdict {
+pub(crate) struct RetentionVerdict {
     /// The last tier that keeps it.
     pub(crate) tier: usize,
     /// In the unit of [`Retention::age_max`].
@@ -38,7 +38,7 @@ pub(crate) struct Verdict {
     pub(crate) is_irreplaceable: bool,
 }
 
-impl From<&BackupManifest> for Coverage {
+impl From<&BackupManifest> for BackupCoverage {
     fn from(manifest: &BackupManifest) -> Self {
         Self {
             has_all_keys: manifest.describe_missing_keys().is_none(),
@@ -49,9 +49,9 @@ impl From<&BackupManifest> for Coverage {
 }
 
 /// A verdict for each of the `entries`, which begin with the oldest.
-pub(crate) fn judge_history(entries: &[HistoryEntry], rule: &Retention) -> Vec<Verdict> {
+pub(crate) fn judge_history(entries: &[RetentionCandidate], rule: &Retention) -> Vec<RetentionVerdict> {
     let now_ms = entries.last().map_or(0, |latest| latest.recorded_ms);
-    let criteria: [fn(Coverage) -> bool; 4] = [
+    let criteria: [fn(BackupCoverage) -> bool; 4] = [
         |it| it.has_all_keys,
         |it| it.is_complete,
         |it| it.has_whole_files,
@@ -60,9 +60,10 @@ pub(crate) fn judge_history(entries: &[HistoryEntry], rule: &Retention) -> Vec<V
     let last_whole =
         criteria.map(|is_whole| entries.iter().rposition(|it| it.is_intact && is_whole(it.coverage)));
     let mut later = entries.iter().filter(|entry| entry.counts).count() as u64;
-    let (mut last_ms, mut last_complete_ms) = (None, None);
-    let verdicts =
-        entries.iter().enumerate().map(|(index, &HistoryEntry { recorded_ms, coverage, counts, .. })| {
+    let mut last_ms = None;
+    let mut last_complete_ms = None;
+    let verdicts = entries.iter().enumerate().map(
+        |(index, &RetentionCandidate { recorded_ms, coverage, counts, .. })| {
             // An incomplete one does not stand in for the complete ones of its period.
             let tier =
                 rule.tier_of(if coverage.is_complete { last_complete_ms } else { last_ms }, recorded_ms);
@@ -71,13 +72,14 @@ pub(crate) fn judge_history(entries: &[HistoryEntry], rule: &Retention) -> Vec<V
                 last_complete_ms = last_ms.filter(|_| coverage.is_complete).or(last_complete_ms);
             }
             let age = if rule.count().is_some() { later } else { now_ms.saturating_sub(recorded_ms) };
-            Verdict {
+            RetentionVerdict {
                 tier,
                 age,
                 is_expired: age > rule.age_max(),
                 is_thinned: counts && rule.is_thinned(tier, recorded_ms, now_ms),
                 is_irreplaceable: last_whole.contains(&Some(index)),
             }
-        });
+        },
+    );
     verdicts.collect()
 }

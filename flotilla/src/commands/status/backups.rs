@@ -6,7 +6,8 @@ use shardctrler::ScheduleKind;
 
 /// Empty for the restore points of a cluster that does not use them.
 pub(crate) fn describe_schedule(status: &ScheduleStatusJson) -> String {
-    let (noun, is_dated) = (status.kind().noun(), status.kind() == ScheduleKind::Backups);
+    let noun = status.kind().noun();
+    let is_dated = status.kind() == ScheduleKind::Backups;
     let (title, overdue) =
         (if is_dated { "good backup" } else { noun }, if status.is_overdue { " (OVERDUE)" } else { "" });
     let last = match status.last_good().zip(status.age_ms) {

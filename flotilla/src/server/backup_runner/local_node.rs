@@ -28,14 +28,14 @@ const CHUNK_ATTEMPTS_MAX: u32 = 10;
 const GIVE_UP: &str = "a give-up is under way, or was interrupted";
 
 /// See the module.
-pub(super) struct LocalNode<'a> {
+pub(super) struct LocalScheduleNode<'a> {
     pub(super) id: NodeId,
     pub(super) kind: ScheduleKind,
     pub(super) node: &'a dyn NodeApi,
     pub(super) launcher: &'a BackupLauncher,
 }
 
-impl LocalNode<'_> {
+impl LocalScheduleNode<'_> {
     fn build_command(&self, state: &ScheduleState) -> Result<Command, String> {
         let schedule = state.schedule.as_ref().ok_or("the schedule has been removed")?;
         if !self.is_enabled() {
@@ -80,7 +80,7 @@ impl LocalNode<'_> {
     }
 }
 
-impl ScheduleNode for LocalNode<'_> {
+impl ScheduleNode for LocalScheduleNode<'_> {
     fn is_enabled(&self) -> bool {
         self.launcher.settings.enabled
     }

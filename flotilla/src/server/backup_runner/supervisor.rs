@@ -76,7 +76,8 @@ pub(super) async fn follow_schedule(id: NodeId, node: &dyn ScheduleNode) -> Infa
             sleep(TURN_DELAY).await;
             continue;
         };
-        let term = Term { id, node, claimed_term, failures: watch::Sender::new(state.failures), state };
+        let term =
+            ScheduleTerm { id, node, claimed_term, failures: watch::Sender::new(state.failures), state };
         let may_run = node.is_enabled() && term.state.schedule.is_some();
         tokio::select! {
             () = term.watch_runner() => {}
@@ -93,7 +94,7 @@ pub(super) async fn follow_schedule(id: NodeId, node: &dyn ScheduleNode) -> Infa
 }
 
 /// One node's part in a term. Each activity returns when the term is over.
-struct Term<'a> {
+struct ScheduleTerm<'a> {
     id: NodeId,
     node: &'a dyn ScheduleNode,
     /// The term that this process has last asked for. The state shows whether it got it, even if the reply was lost.
@@ -104,7 +105,7 @@ struct Term<'a> {
     failures: watch::Sender<u32>,
 }
 
-impl Term<'_> {
+impl ScheduleTerm<'_> {
     fn heartbeat_interval(&self) -> Duration {
         let interval_ms = self.state.schedule.as_ref().map_or(u64::MAX, |it| it.interval_ms);
         Duration::from_millis(interval_ms).min(HEARTBEAT_INTERVAL_MAX)
@@ -115,7 +116,8 @@ impl Term<'_> {
     }
 
     async fn watch_runner(&self) {
-        let (mut heartbeats, mut heard_at) = (self.state.heartbeats, Instant::now());
+        let mut heartbeats = self.state.heartbeats;
+        let mut heard_at = Instant::now();
         loop {
             sleep(self.heartbeat_interval()).await;
             let silence = heard_at.elapsed();
@@ -143,7 +145,8 @@ impl Term<'_> {
     }
 
     async fn run_schedule(&self) {
-        let (schedule, report) = (self.state.kind.noun(), watch::Sender::default());
+        let schedule = self.state.kind.noun();
+        let report = watch::Sender::default();
         tracing::info!(node = %self.id, schedule, "this node runs the schedule");
         let is_inherited = self.state.kind == ScheduleKind::Backups
             && self.claimed_term.load(Ordering::Relaxed) != self.state.term;
@@ -170,10 +173,13 @@ impl Term<'_> {
     /// Returns when other nodes may have ended the term, and points fail. One that succeeds goes on: the controller may be down for all
     /// nodes, and a second recorder does no harm.
     async fn send_heartbeats(&self, mut reports: watch::Receiver<RecorderReport>) {
-        let (mut confirmed_at, mut confirmed_point, mut was_failing) = (Instant::now(), None, false);
+        let mut confirmed_at = Instant::now();
+        let mut confirmed_point = None;
+        let mut was_failing = false;
         while confirmed_at.elapsed() <= self.heartbeat_timeout() || reports.borrow().failures < FAILURES_MIN {
             let mut report = reports.borrow_and_update().clone();
-            let (point, error) = (report.new_point.clone(), report.error.clone());
+            let point = report.new_point.clone();
+            let error = report.error.clone();
             if point == confirmed_point {
                 report.new_point = None;
             }

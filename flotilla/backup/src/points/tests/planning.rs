@@ -2,7 +2,7 @@
 
 use crate::points::catalog::{CatalogPoint, PointSummary, index_of, link_points};
 use crate::points::compaction_plan::{CHAIN_TARGET, PointRewrite, plan_pruning, plan_shortening};
-use crate::retention::history::Coverage;
+use crate::retention::history::BackupCoverage;
 use crate::store::point_name::{PointKey, PointName};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -28,7 +28,7 @@ impl SimulatedFolder {
             base,
             recorded_ms: number * 60_000,
             stored_bytes: if base.is_some() { bytes } else { FULL_BYTES },
-            coverage: Coverage { is_complete: true, ..Coverage::default() },
+            coverage: BackupCoverage { is_complete: true, ..BackupCoverage::default() },
             ..PointSummary::default()
         };
         self.points.push(CatalogPoint::new(PointName::new(number, 0).unwrap(), summary));
