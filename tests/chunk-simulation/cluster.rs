@@ -9,22 +9,36 @@ use chunks::{Blob, BlobOwners, Chunks, Config, Environment, Membership, RESTORE_
 use client::Client;
 use common::btree::CollectBTree;
 use common::sort::SortIndirect;
-use futures_util::future::join;
+use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 use proto::{Epoch, FormatLevel, Incarnation, NodeId, NodeSpec, NodeState, NodeView, Space, SpaceId, Spaces};
 use rand::Rng;
 use service_host::DataKind;
 use service_objects::{FileData, Objects};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
-/// Runs `test` in simulated time, on a runtime that no task of an earlier run shares.
+/// Runs `test` in simulated time, on a runtime that no task of an earlier run shares. Blocking work runs in its order.
 pub fn run<T>(test: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_time().start_paused(true).max_blocking_threads(1).build();
     runtime.expect("a runtime needs only memory").block_on(test)
+}
+
+/// Joins `futures` so that their blocking work overlaps. Otherwise the first one's may end before the second is polled.
+pub async fn join_overlapping<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Output> {
+    let mut all = pin!(join_all(futures));
+    poll_fn(|context| {
+        let (_until_polled, polled) = mpsc::channel::<()>();
+        common::task::spawn_blocking(move || polled.recv());
+        all.as_mut().poll(context)
+    })
+    .await
 }
 
 pub async fn wait(seconds: u64) {

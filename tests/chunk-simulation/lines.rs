@@ -4,7 +4,7 @@ mod by_time;
 mod logql;
 
 use crate::nodes::{Engine, EngineNodes, NODES};
-use crate::{SimulatedCluster, run, seeds};
+use crate::{SimulatedCluster, join_overlapping, run, seeds};
 use chunks::Chunks;
 use client::Client;
 use common::btree::CollectBTree;
@@ -511,9 +511,9 @@ fn followers_share_a_line() {
         let (nodes, all) = (LineNodes::new(1), LineQuery::default());
         let store = LineStore::new(nodes.engine(1).0);
         nodes.append(1, "app", &["first"]).await;
-        let pages = join_all((0..20).map(|_| store.follow(&all, None))).await;
+        let pages = join_overlapping((0..20).map(|_| store.follow(&all, None))).await;
         let copies = pages.iter().map(|page| page.as_ref().unwrap().lines[0].raw.as_ptr()).collect_set();
-        assert!(copies.len() < pages.len(), "each follower has its own copy");
+        assert!(copies.len() < pages.len() / 2, "{} copies", copies.len());
         nodes.append(1, "app", &["second"]).await;
         let second = LineQuery { text: "second".to_owned(), ..LineQuery::default() };
         let pages = join_all([&all, &second].map(|query| store.follow(query, None))).await;

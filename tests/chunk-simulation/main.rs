@@ -30,7 +30,7 @@ mod series;
 mod store;
 mod verification;
 
-use cluster::{SimulatedCluster, run, wait};
+use cluster::{SimulatedCluster, join_overlapping, run, wait};
 use disk::SilentFault;
 use process::Victims;
 use test_support::rounds;

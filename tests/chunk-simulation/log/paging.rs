@@ -1,10 +1,9 @@
 //! Reads that stop within a large batch, and reads that followers share.
 
 use super::nodes::LogNodes;
-use crate::{run, wait};
+use crate::{join_overlapping, run, wait};
 use client::Transaction;
 use common::btree::CollectBTree;
-use futures_util::future::join_all;
 use service_partitions::{Compression, Error, Isolation, Record, RecordBatch, SPACE};
 use std::time::Duration;
 
@@ -67,12 +66,12 @@ fn followers_share_a_page() {
                 delay_read();
                 let fetches =
                     (0..50).map(|_| log.fetch(&partition, bounds, 0, 1 << 20, Isolation::ReadCommitted));
-                let fetched = Vec::from_iter(join_all(fetches).await.into_iter().map(Result::unwrap));
+                let fetched = Vec::from_iter(join_overlapping(fetches).await.into_iter().map(Result::unwrap));
                 assert!(fetched.iter().all(|it| it.next_offset == end && it.batches.as_ptr() == fetched[0].batches.as_ptr()));
 
                 delay_read();
                 let reads = (0..50).map(|_| log.read(&partition, 0, 10, 1 << 20));
-                let pages = Vec::from_iter(join_all(reads).await.into_iter().map(Result::unwrap));
+                let pages = Vec::from_iter(join_overlapping(reads).await.into_iter().map(Result::unwrap));
                 assert!(pages.iter().all(|page| page.next_offset == end && page.records[0].1 == record));
                 let copies =
                     pages.iter().map(|page| page.records[0].1.value.as_ref().unwrap().as_ptr()).collect_set();

@@ -210,7 +210,8 @@ async fn a_restore_equals_an_export() {
     assert_eq!(restored.put_next("jobs/", "job").await.expect("written").number, 4);
     other.cli().run(&["restore", &folder]).await.expect(1, &["--into-existing"]);
     restored.put("kept", "v").await.expect("written");
-    other.flotilla(0, &["restore", &folder, "--into-existing"]).await;
+    // The first restore has moved the expiry by the backup's age. From a few seconds on, that is a change.
+    other.flotilla(0, &["restore", &folder, "--into-existing", "--yes"]).await;
     assert!(restored.get("kept").await.expect("read").is_some());
     damage(&Path::new(&folder).join("part-00001.gz"));
     let restored = other.flotilla(1, &["restore", &folder, "--into-existing"]).await;
