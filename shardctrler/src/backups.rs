@@ -1,8 +1,8 @@
-//! The stored state of the schedule of dated backups. Others use it through [`ScheduleState`](crate::ScheduleState).
+//! The stored state of the schedule of dated backups. Others use it through [`BackupScheduleState`](crate::BackupScheduleState).
 //!
 //! Each change travels with the map. The state holds no secret.
 
-use crate::schedule::{BackupRecord, BackupSchedule, ScheduleKind, truncated};
+use crate::schedule::{BackupRecord, BackupSchedule, BackupScheduleKind, truncated};
 use bincode::{Decode, Encode};
 use proto::{ControllerError, NodeId};
 
@@ -87,7 +87,10 @@ impl BackupState {
             }
             BackupChange::Schedule { schedule, .. } if *schedule == self.schedule => return Ok(()),
             BackupChange::Schedule { schedule, now_ms } => {
-                schedule.iter().try_for_each(|it| it.validate(ScheduleKind::Backups)).map_err(invalid)?;
+                schedule
+                    .iter()
+                    .try_for_each(|it| it.validate(BackupScheduleKind::Backups))
+                    .map_err(invalid)?;
                 *self = Self {
                     version: self.version,
                     schedule: schedule.clone(),
@@ -140,7 +143,7 @@ impl BackupState {
 mod tests {
     use super::*;
     use crate::schedule::TEXT_CHARS_MAX;
-    use crate::schedule_state::ScheduleState;
+    use crate::schedule_state::BackupScheduleState;
 
     const HOUR_MS: u64 = 3_600_000;
 
@@ -172,7 +175,7 @@ mod tests {
         state
     }
 
-    fn view_after(changes: &[BackupChange]) -> ScheduleState {
+    fn view_after(changes: &[BackupChange]) -> BackupScheduleState {
         (&state_after(changes)).into()
     }
 

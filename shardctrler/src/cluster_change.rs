@@ -11,7 +11,7 @@ use crate::automation_pause::AutomationPause;
 use crate::backups::BackupChange;
 use crate::balance_plan::BalancePlan;
 use crate::restore_points::RestorePointChange;
-use crate::schedule::{BackupSchedule, ScheduleKind};
+use crate::schedule::{BackupSchedule, BackupScheduleKind};
 use bincode::de::Decoder;
 use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
@@ -103,10 +103,11 @@ impl ClusterChange {
             Self::ChangePauses { .. } => FormatLevel::GUARDED_RESTORES,
             Self::JudgeFounding(_) => FormatLevel::FOUNDING_VERDICTS,
             Self::Backup(BackupChange::Schedule { schedule: Some(schedule), .. }) => {
-                schedule.needed_level(ScheduleKind::Backups).unwrap_or(FormatLevel::CLUSTER_SETTINGS)
+                schedule.needed_level(BackupScheduleKind::Backups).unwrap_or(FormatLevel::CLUSTER_SETTINGS)
             }
             Self::RestorePoints(RestorePointChange::Schedule { schedule: Some(schedule), .. }) => {
-                let needed = BackupSchedule::from(schedule.clone()).needed_level(ScheduleKind::RestorePoints);
+                let needed =
+                    BackupSchedule::from(schedule.clone()).needed_level(BackupScheduleKind::RestorePoints);
                 needed.unwrap_or(FormatLevel::RESTORE_POINTS)
             }
             Self::RestorePoints(_) => FormatLevel::RESTORE_POINTS,

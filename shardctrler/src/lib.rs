@@ -141,9 +141,9 @@ pub use membership::{
 };
 pub use rebuild::{ClusterSurvey, NodeSurveyReport, RebuildPlan, ReplicaSurveyReport};
 pub use restore_points::{RecorderReport, RestorePointChange, RestorePointSchedule, RestorePointState};
-pub use retention::Retention;
-pub use schedule::{BackupRecord, BackupSchedule, ScheduleKind, TEXT_CHARS_MAX};
-pub use schedule_state::ScheduleState;
+pub use retention::BackupRetention;
+pub use schedule::{BackupRecord, BackupSchedule, BackupScheduleKind, TEXT_CHARS_MAX};
+pub use schedule_state::BackupScheduleState;
 pub use seed::{
     SeedQueryError, fetch_attributed_map, fetch_cluster_map, fetch_extended_map, fetch_heartbeat_age,
     fetch_map_and_spaces, groups_without_other_leader, has_other_leader,

@@ -1,9 +1,9 @@
-//! The stored state of the schedule of restore points. Others use it through [`ScheduleState`](crate::ScheduleState).
+//! The stored state of the schedule of restore points. Others use it through [`BackupScheduleState`](crate::BackupScheduleState).
 //!
 //! This state changes every few seconds, so most changes leave the map's epoch alone. The copy that travels with the map has the
 //! current schedule; for the rest, nodes ask the controller's leader. The state holds no secret.
 
-use crate::schedule::{BackupRecord, BackupSchedule, ScheduleKind, truncated};
+use crate::schedule::{BackupRecord, BackupSchedule, BackupScheduleKind, truncated};
 use bincode::{Decode, Encode};
 use proto::{ControllerError, NodeId};
 
@@ -137,8 +137,9 @@ impl RestorePointState {
         let invalid = |why: &str| ControllerError::Invalid { why: why.to_owned() };
         match change {
             Schedule { schedule, now_ms } => {
-                let validate =
-                    |it: RestorePointSchedule| BackupSchedule::from(it).validate(ScheduleKind::RestorePoints);
+                let validate = |it: RestorePointSchedule| {
+                    BackupSchedule::from(it).validate(BackupScheduleKind::RestorePoints)
+                };
                 schedule.clone().map_or(Ok(()), validate).map_err(invalid)?;
                 self.set_schedule(schedule.as_ref(), *now_ms);
             }

@@ -19,7 +19,7 @@ const GAP_DIVISOR: u64 = 8;
 /// Which backups stay. `7` keeps the latest seven. The default, `all:2h,1h:2d,1d:14d`, keeps all for two hours, one an hour for two
 /// days, and one a day for two weeks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Retention {
+pub struct BackupRetention {
     /// Both times rise. The first tier keeps all backups, if only for 0 ms. Empty for a count.
     tiers: Vec<RetentionTier>,
     count: Option<NonZeroU32>,
@@ -32,7 +32,7 @@ struct RetentionTier {
     duration_ms: u64,
 }
 
-impl Retention {
+impl BackupRetention {
     /// The number of backups that stay; `None` for tiers.
     pub fn count(&self) -> Option<u32> {
         self.count.map(NonZeroU32::get)
@@ -90,7 +90,7 @@ impl Retention {
     }
 }
 
-impl Default for Retention {
+impl Default for BackupRetention {
     fn default() -> Self {
         let tiers = [(0, 2 * HOUR_MS), (HOUR_MS, 2 * DAY_MS), (DAY_MS, 14 * DAY_MS)];
         let tiers = tiers.map(|(period_ms, duration_ms)| RetentionTier { period_ms, duration_ms });
@@ -98,7 +98,7 @@ impl Default for Retention {
     }
 }
 
-impl FromStr for Retention {
+impl FromStr for BackupRetention {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -123,7 +123,7 @@ impl FromStr for Retention {
     }
 }
 
-impl fmt::Display for Retention {
+impl fmt::Display for BackupRetention {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(count) = self.count {
             return count.fmt(f);
@@ -140,7 +140,7 @@ fn parse_tier(text: &str) -> Result<RetentionTier, String> {
     let wrong = || {
         format!(
             "expected a count above 0, or PERIOD:DURATION with ms, s, m, h or d, as in {}: {text}",
-            Retention::default()
+            BackupRetention::default()
         )
     };
     // A bare number may be meant as a count of points, and would keep them for seconds.
@@ -171,7 +171,7 @@ mod tests {
     /// A rule that could keep less than its author meant is refused.
     #[test]
     fn doubtful_rules_are_refused() {
-        assert_eq!("all:120m, 1h:48h,1d:14d".parse(), Ok(Retention::default()));
+        assert_eq!("all:120m, 1h:48h,1d:14d".parse(), Ok(BackupRetention::default()));
         for rule in [
             "",
             "0",
@@ -184,14 +184,15 @@ mod tests {
             "all:1h,",
             "all:1w",
         ] {
-            assert!(rule.parse::<Retention>().is_err(), "{rule}");
+            assert!(rule.parse::<BackupRetention>().is_err(), "{rule}");
         }
     }
 
     /// A rule keeps less if any tier is shorter, coarser or missing, however long its last tier is.
     #[test]
     fn rules_are_compared_tier_by_tier() {
-        let keeps_all = |rule: &str| rule.parse::<Retention>().unwrap().keeps_all_of(&Retention::default());
+        let keeps_all =
+            |rule: &str| rule.parse::<BackupRetention>().unwrap().keeps_all_of(&BackupRetention::default());
         for rule in ["all:2h,1h:2d,1d:14d", "all:14d", "all:3h,30m:20d"] {
             assert!(keeps_all(rule), "{rule}");
         }
@@ -203,7 +204,8 @@ mod tests {
     /// A count and tiers cannot be compared, so neither is sure to keep what the other does.
     #[test]
     fn a_count_covers_only_a_lower_count() {
-        let [seven, eight, tiers] = ["7", "8", "all:999d"].map(|rule| rule.parse::<Retention>().unwrap());
+        let [seven, eight, tiers] =
+            ["7", "8", "all:999d"].map(|rule| rule.parse::<BackupRetention>().unwrap());
         assert!(eight.keeps_all_of(&seven) && seven.keeps_all_of(&seven));
         assert!(!seven.keeps_all_of(&eight) && !seven.keeps_all_of(&tiers) && !tiers.keeps_all_of(&seven));
     }
@@ -212,7 +214,7 @@ mod tests {
         /// An accepted rule is printed without loss.
         #[test]
         fn rules_round_trip(text in "[0-9]{1,11}|(all|[0-9]{1,2}m?s):[0-9]{1,3}[smé](,[0-9][mh]:[0-9]{0,21}[hd]){0,2}") {
-            if let Ok(rule) = text.parse::<Retention>() {
+            if let Ok(rule) = text.parse::<BackupRetention>() {
                 assert_eq!(rule.to_string().parse(), Ok(rule));
             }
         }

@@ -1,6 +1,6 @@
 //! A schedule of dated backups or of restore points. A cluster has at most one of each kind.
 
-use crate::retention::Retention;
+use crate::retention::BackupRetention;
 use bincode::de::Decoder;
 use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
@@ -20,7 +20,7 @@ const HAS_TIERS: u8 = 2;
 
 /// What a schedule writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ScheduleKind {
+pub enum BackupScheduleKind {
     /// Dated backups. Each is one run, which reads the whole cluster.
     Backups,
     /// Restore points. A run goes on, and reads only the changes.
@@ -36,7 +36,7 @@ pub struct BackupSchedule {
     pub interval_ms: u64,
     /// Backups are due this long after each multiple of the interval since 1970. 0 for restore points, which follow each other.
     pub offset_ms: u64,
-    /// A [`Retention`]; `None` for that of a folder of restore points. The sender checks it, so that replicas of different builds
+    /// A [`BackupRetention`]; `None` for that of a folder of restore points. The sender checks it, so that replicas of different builds
     /// cannot disagree.
     pub keep: Option<String>,
     /// Whether to leave out files, topics, logs and metrics.
@@ -53,7 +53,7 @@ pub struct BackupRecord {
     pub location: String,
 }
 
-impl ScheduleKind {
+impl BackupScheduleKind {
     /// Both.
     pub const ALL: [Self; 2] = [Self::Backups, Self::RestorePoints];
 
@@ -85,9 +85,9 @@ impl BackupSchedule {
     ///
     /// # Errors
     /// A sentence for the operator.
-    pub fn validate(&self, kind: ScheduleKind) -> Result<(), &'static str> {
+    pub fn validate(&self, kind: BackupScheduleKind) -> Result<(), &'static str> {
         let is_too_long = |text: &String| text.chars().count() > TEXT_CHARS_MAX;
-        let is_dated = kind == ScheduleKind::Backups;
+        let is_dated = kind == BackupScheduleKind::Backups;
         if !self.destination.starts_with('/') && !self.destination.starts_with("s3://") {
             Err("the destination must be an absolute path or an s3:// address")
         } else if is_too_long(&self.destination) {
@@ -109,14 +109,14 @@ impl BackupSchedule {
     }
 
     /// `None` if the folder's rule applies.
-    pub fn retention(&self) -> Option<Retention> {
+    pub fn retention(&self) -> Option<BackupRetention> {
         self.keep.as_ref()?.parse().ok()
     }
 
     /// The level from which all nodes can follow it, if that is above its kind's.
-    pub(crate) fn needed_level(&self, kind: ScheduleKind) -> Option<FormatLevel> {
+    pub(crate) fn needed_level(&self, kind: BackupScheduleKind) -> Option<FormatLevel> {
         let is_count = self.keep.as_ref().map(|_| self.count().is_some())?;
-        (is_count != (kind == ScheduleKind::Backups)).then_some(FormatLevel::SHARED_RETENTION)
+        (is_count != (kind == BackupScheduleKind::Backups)).then_some(FormatLevel::SHARED_RETENTION)
     }
 
     fn count(&self) -> Option<u32> {

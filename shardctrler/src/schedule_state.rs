@@ -5,7 +5,7 @@ use crate::attributes::ClusterAttributes;
 use crate::backups::{BackupChange, BackupRun, BackupState};
 use crate::cluster_change::ClusterChange;
 use crate::restore_points::{RecorderReport, RestorePointChange, RestorePointState};
-use crate::schedule::{BackupRecord, BackupSchedule, DAY_MS, HOUR_MS, ScheduleKind};
+use crate::schedule::{BackupRecord, BackupSchedule, BackupScheduleKind, DAY_MS, HOUR_MS};
 use proto::NodeId;
 
 /// A recorded time that is further ahead than this came from a wrong clock.
@@ -16,9 +16,9 @@ const POINT_MARGIN_MS: u64 = 300_000;
 
 /// See the module. Times are in milliseconds since 1970.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ScheduleState {
+pub struct BackupScheduleState {
     /// Which schedule this is.
-    pub kind: ScheduleKind,
+    pub kind: BackupScheduleKind,
     /// Rises when the schedule or its runner changes, and so fences a node that has missed that.
     pub term: u64,
     /// The schedule.
@@ -45,10 +45,10 @@ pub struct ScheduleState {
     command_interval_ms: Option<u64>,
 }
 
-impl From<&BackupState> for ScheduleState {
+impl From<&BackupState> for BackupScheduleState {
     fn from(state: &BackupState) -> Self {
         Self {
-            kind: ScheduleKind::Backups,
+            kind: BackupScheduleKind::Backups,
             term: state.version,
             schedule: state.schedule.clone(),
             runner: state.running.map(|run| run.node),
@@ -66,10 +66,10 @@ impl From<&BackupState> for ScheduleState {
     }
 }
 
-impl From<&RestorePointState> for ScheduleState {
+impl From<&RestorePointState> for BackupScheduleState {
     fn from(state: &RestorePointState) -> Self {
         Self {
-            kind: ScheduleKind::RestorePoints,
+            kind: BackupScheduleKind::RestorePoints,
             term: state.term,
             schedule: state.schedule.clone().map(Into::into),
             runner: state.recorder,
@@ -89,15 +89,15 @@ impl From<&RestorePointState> for ScheduleState {
 
 impl ClusterAttributes {
     /// The state of a schedule as of this epoch.
-    pub fn schedule_state(&self, kind: ScheduleKind) -> ScheduleState {
+    pub fn schedule_state(&self, kind: BackupScheduleKind) -> BackupScheduleState {
         match kind {
-            ScheduleKind::Backups => (&self.backups).into(),
-            ScheduleKind::RestorePoints => (&self.restore_points).into(),
+            BackupScheduleKind::Backups => (&self.backups).into(),
+            BackupScheduleKind::RestorePoints => (&self.restore_points).into(),
         }
     }
 }
 
-impl ScheduleKind {
+impl BackupScheduleKind {
     /// The change that replaces or removes the schedule, and ends a run of the earlier one.
     pub fn set_schedule(self, schedule: Option<BackupSchedule>, now_ms: u64) -> ClusterChange {
         match self {
@@ -110,10 +110,10 @@ impl ScheduleKind {
     }
 }
 
-impl ScheduleState {
+impl BackupScheduleState {
     /// How long until a backup is due. One makes up for all missed periods. `None` without a schedule, and for restore points.
     pub fn due_in_ms(&self, now_ms: u64) -> Option<u64> {
-        let schedule = self.schedule.as_ref().filter(|_| self.kind == ScheduleKind::Backups)?;
+        let schedule = self.schedule.as_ref().filter(|_| self.kind == BackupScheduleKind::Backups)?;
         let last = self.completed.filter(|run| run.started_ms <= now_ms.saturating_add(CLOCK_TOLERANCE_MS));
         Some(last.map_or(0, |run| schedule.next_period_ms(run.started_ms).saturating_sub(now_ms)))
     }
@@ -128,18 +128,22 @@ impl ScheduleState {
     pub fn age_limit_ms(&self) -> Option<u64> {
         let interval_ms = self.schedule.as_ref().map(|it| it.interval_ms).or(self.command_interval_ms);
         Some(match self.kind {
-            ScheduleKind::Backups => interval_ms.unwrap_or(DAY_MS).saturating_mul(2).saturating_add(HOUR_MS),
-            ScheduleKind::RestorePoints => interval_ms?.saturating_mul(3).saturating_add(POINT_MARGIN_MS),
+            BackupScheduleKind::Backups => {
+                interval_ms.unwrap_or(DAY_MS).saturating_mul(2).saturating_add(HOUR_MS)
+            }
+            BackupScheduleKind::RestorePoints => {
+                interval_ms?.saturating_mul(3).saturating_add(POINT_MARGIN_MS)
+            }
         })
     }
 
     /// The change that makes `node` the runner.
     pub fn claim(&self, node: NodeId, now_ms: u64) -> ClusterChange {
         match self.kind {
-            ScheduleKind::Backups => {
+            BackupScheduleKind::Backups => {
                 ClusterChange::Backup(BackupChange::Begin { version: self.term, node, now_ms })
             }
-            ScheduleKind::RestorePoints => {
+            BackupScheduleKind::RestorePoints => {
                 ClusterChange::RestorePoints(RestorePointChange::Claim { term: self.term, node })
             }
         }
@@ -154,13 +158,13 @@ impl ScheduleState {
     /// The change that ends the run of `node`, which has done what `report` says.
     pub fn end_run(&self, node: NodeId, report: &RecorderReport, error: Option<String>) -> ClusterChange {
         match self.kind {
-            ScheduleKind::Backups => ClusterChange::Backup(BackupChange::Finish {
+            BackupScheduleKind::Backups => ClusterChange::Backup(BackupChange::Finish {
                 version: self.term,
                 is_written: report.points > 0,
                 good: report.new_point.clone(),
                 error,
             }),
-            ScheduleKind::RestorePoints => {
+            BackupScheduleKind::RestorePoints => {
                 let error = error.unwrap_or_else(|| "the recorder ended".to_owned());
                 ClusterChange::RestorePoints(RestorePointChange::Fail { term: self.term, node, error })
             }

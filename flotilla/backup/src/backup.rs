@@ -17,7 +17,7 @@ mod spool;
 pub(crate) mod tests;
 
 use crate::automation::pauses::may_prune_backups;
-use crate::automation::schedules::BackupSchedules;
+use crate::automation::schedules::WaitingBackupSchedules;
 use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT, fetch_cluster_id, fetch_limits};
 use crate::cluster::chunk_client::ChunkClient;
 use crate::cluster::connector::{AdminCall, Context};
@@ -37,12 +37,12 @@ use cluster_copy::ClusterCopier;
 use collection_hold::{CollectionHold, CollectionHoldPurpose};
 use files::{ChunkSource, omit_files};
 use futures_util::future::LocalBoxFuture;
-use kvserver::service::ScheduleStatusJson;
+use kvserver::service::BackupStatusJson;
 use node_disk::NodeDisk;
 use pacing::BackupPacer;
 use raftstore::{SystemClock, WallClockSource};
 use serde_json::json;
-use shardctrler::{BackupRecord, Retention, ScheduleKind};
+use shardctrler::{BackupRecord, BackupRetention, BackupScheduleKind};
 use snapshot::write_snapshot;
 use std::cell::Cell;
 use std::path::PathBuf;
@@ -65,7 +65,7 @@ pub struct BackupOptions {
     /// Whether to create a subfolder that is named after the nodes' time.
     pub dated: bool,
     /// Which dated backups [`prune_backups`] keeps. It also limits the length of a chain.
-    pub keep: Option<Retention>,
+    pub keep: Option<BackupRetention>,
     /// Bytes per second, above 0; `None` gives way to clients.
     pub rate: Option<u64>,
     /// Whether to leave out buckets, files, topics, logs and metrics.
@@ -134,12 +134,14 @@ pub async fn record_good_backup(context: &Context, options: &BackupOptions, back
     let admin = AdminClient::new(context, RECORD_TIMEOUT);
     let record = async {
         if options.without_files
-            && admin.fetch_schedule(ScheduleKind::Backups).await?.is_some_and(|it| !it.without_files)
+            && admin.fetch_schedule(BackupScheduleKind::Backups).await?.is_some_and(|it| !it.without_files)
         {
             return Ok(false);
         }
         let body = json!({"taken_ms": backup.taken_ms, "location": backup.location});
-        admin.send_if_supported(&AdminCall::post(ScheduleStatusJson::path(ScheduleKind::Backups), body)).await
+        admin
+            .send_if_supported(&AdminCall::post(BackupStatusJson::path(BackupScheduleKind::Backups), body))
+            .await
     };
     if let Err(why) = record.await {
         context
@@ -154,7 +156,7 @@ pub(crate) struct SourceCluster {
     pub(crate) cluster: ClusterTopology,
     pub(crate) cluster_id: Option<String>,
     rate_limits: kvserver::service::RateLimitsJson,
-    schedules: Option<BackupSchedules>,
+    schedules: Option<WaitingBackupSchedules>,
     /// What to add to this machine's clock to get the nodes' time of day.
     pub(crate) clock_offset_ms: i64,
 }
@@ -182,7 +184,7 @@ impl SourceCluster {
         let cluster_id = fetch_cluster_id(context).await?;
         let rate_limits = fetch_limits(context).await?;
         let schedules =
-            BackupSchedules::fetch(&AdminClient::new(context, DEFAULT_TIMEOUT)).await?.into_nonempty();
+            WaitingBackupSchedules::fetch(&AdminClient::new(context, DEFAULT_TIMEOUT)).await?.into_nonempty();
         Ok(Self { client, cluster, cluster_id, rate_limits, schedules, clock_offset_ms })
     }
 }

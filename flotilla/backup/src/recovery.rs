@@ -1,6 +1,6 @@
 //! Writes a backup from the data directories of stopped nodes, and changes none of them.
 
-use crate::automation::schedules::BackupSchedules;
+use crate::automation::schedules::WaitingBackupSchedules;
 use crate::backup::cluster_copy::{BackupClusterMetadata, ClusterSnapshot};
 use crate::backup::files::ChunkSource;
 use crate::backup::group::PartialGroupSnapshot;
@@ -103,7 +103,7 @@ async fn write_backup(
     let schedules = cluster
         .map
         .as_ref()
-        .and_then(|map| BackupSchedules::from_attributes(&map.attributes).into_nonempty());
+        .and_then(|map| WaitingBackupSchedules::from_attributes(&map.attributes).into_nonempty());
     let cluster_id = cluster.nodes.iter().find_map(|node| node.cluster_id).map(|id| id.to_string());
     let lost_values = NonZeroU64::new(cluster.lost_value_count());
     let known = BackupManifest {

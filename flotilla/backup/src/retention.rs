@@ -27,7 +27,7 @@ use history::{RetentionCandidate, judge_history};
 use jiff::Timestamp;
 use removal::{REMOVED, ignore_absence, is_absent, remove_if};
 use rollback::{pin_name, revision_ahead};
-use shardctrler::Retention;
+use shardctrler::BackupRetention;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
@@ -50,13 +50,13 @@ pub(crate) fn format_utc(ms: u64, format: &str) -> Result<String, Error> {
 pub(crate) struct DatedBackupsFolder<'a> {
     observer: &'a dyn Observer,
     folder: BackupPath,
-    keep: Option<Retention>,
+    keep: Option<BackupRetention>,
 }
 
 impl<'a> DatedBackupsFolder<'a> {
     pub(crate) fn new(
         folder: impl Into<BackupPath>,
-        keep: Option<Retention>,
+        keep: Option<BackupRetention>,
         observer: &'a dyn Observer,
     ) -> Self {
         Self { observer, folder: folder.into(), keep }
@@ -285,7 +285,7 @@ async fn select_displaced<'a>(
     made: &StoredBackup,
     earlier: &'a [StoredBackup],
     protected: &[StoredBackup],
-    rule: &Retention,
+    rule: &BackupRetention,
     depth: VerificationDepth,
     observer: &dyn Observer,
 ) -> Result<Vec<&'a StoredBackup>, Error> {
@@ -334,7 +334,7 @@ async fn select_displaced<'a>(
 fn describe_history(
     earlier: &[StoredBackup],
     latest: &BackupManifest,
-    rule: &Retention,
+    rule: &BackupRetention,
 ) -> Vec<RetentionCandidate> {
     let mut entries = Vec::new();
     let mut shift_ms = 0;

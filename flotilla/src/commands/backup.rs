@@ -23,7 +23,7 @@ use service_cli::arguments::{parse_bytes, parse_timeout, parse_wait};
 use service_cli::output::OutputFormat;
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::{Failure, NodesFlag};
-use shardctrler::{BackupRecord, Retention};
+use shardctrler::{BackupRecord, BackupRetention};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use storage::StorageArgs;
@@ -92,7 +92,7 @@ struct BackupArgs {
     dated: bool,
     /// Which dated backups stay, once the new one is complete: a count, or tiers such as 1d:7d,7d:90d
     #[arg(long, value_name = "RULE", requires = "dated")]
-    keep: Option<Retention>,
+    keep: Option<BackupRetention>,
     /// Limit in bytes per second for copying from the nodes and for writing the folder [default: none on an idle cluster;
     /// on a busy one the command gives way to clients]
     #[arg(long, value_name = "BYTES", value_parser = parse_rate)]

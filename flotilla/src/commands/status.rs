@@ -12,7 +12,7 @@ mod value_storage;
 
 use cluster_doctor::{QuorumReader, fetch_chunk_storage, fetch_released_blobs};
 use cluster_health::{NodeHttpFetcher, ReplicaDamageReport, ValueStorageStatus};
-use kvserver::service::{ClusterIdentityJson, LeaderZoneJson, ScheduleStatusJson, SpacesJson};
+use kvserver::service::{BackupStatusJson, ClusterIdentityJson, LeaderZoneJson, SpacesJson};
 use leader_zone::LeaderZoneStatus;
 use request_memory::RequestMemoryStatus;
 use service_cli::arguments::parse_timeout;
@@ -20,7 +20,7 @@ use service_cli::output::OutputFormat;
 use service_cli::terminal::print_text;
 use service_cli::{Failure, NodesFlag};
 use service_host::{CLOCK_PATH, NodeClockResponse};
-use shardctrler::ScheduleKind;
+use shardctrler::BackupScheduleKind;
 use std::process::ExitCode;
 use std::time::Duration;
 use summary::ClusterStatusSummary;
@@ -60,8 +60,8 @@ pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
     let quorum = QuorumReader::new(reader, &survey, metrics());
     let first = &quorum.addresses[0];
     let (backups, points, identity, leaders, spaces, map, clock_skew_ms, chunk_storage, stored_data) = tokio::join!(
-        reader.get_json::<ScheduleStatusJson>(first, ScheduleStatusJson::path(ScheduleKind::Backups)),
-        reader.get_json::<ScheduleStatusJson>(first, ScheduleStatusJson::path(ScheduleKind::RestorePoints)),
+        reader.get_json::<BackupStatusJson>(first, BackupStatusJson::path(BackupScheduleKind::Backups)),
+        reader.get_json::<BackupStatusJson>(first, BackupStatusJson::path(BackupScheduleKind::RestorePoints)),
         reader.get_json::<ClusterIdentityJson>(first, ClusterIdentityJson::PATH),
         reader.get_json::<LeaderZoneJson>(first, LeaderZoneJson::PATH),
         quorum.reader.get_json::<SpacesJson>(first, "/v1/spaces"),

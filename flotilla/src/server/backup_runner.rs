@@ -14,7 +14,7 @@ pub(crate) use reader::ChildBackupReader;
 use kvserver::NodeApi;
 use local_node::LocalScheduleNode;
 use proto::NodeId;
-use shardctrler::ScheduleKind;
+use shardctrler::BackupScheduleKind;
 use std::convert::Infallible;
 use supervisor::follow_schedule;
 
@@ -24,7 +24,8 @@ pub(crate) async fn follow_schedules(
     node: &dyn NodeApi,
     launcher: &BackupLauncher,
 ) -> Infallible {
-    let [backups, points] = ScheduleKind::ALL.map(|kind| LocalScheduleNode { id, kind, node, launcher });
+    let [backups, points] =
+        BackupScheduleKind::ALL.map(|kind| LocalScheduleNode { id, kind, node, launcher });
     tokio::select! {
         never = follow_schedule(id, &backups) => never,
         never = follow_schedule(id, &points) => never,

@@ -46,7 +46,7 @@ pub use proto::request::{
 };
 pub use receipts::ReceiptStore;
 pub(crate) use receipts::{IdempotentRequest, ReceiptApi, ReceiptCall, RetryKey, reply_not_kept_error};
-pub use schedule_status::{BackupScheduleJson, RetentionJson, ScheduleStatusJson};
+pub use schedule_status::{BackupRetentionJson, BackupScheduleJson, BackupStatusJson};
 pub use shard_list::{NodeShareJson, ShardListJson, ShardLoadJson};
 pub use spaces::{AccessJson, NewSpaceJson, SpaceChangeJson, SpaceJson, SpacesJson};
 pub use tokens::{
@@ -71,7 +71,7 @@ use proto::{
     Limits, LostValuePage, LostValueQuery, NodeId, ShardMap,
 };
 use shardctrler::{
-    ClusterAttributes, ClusterChange, ExecuteError, ScheduleKind, ScheduleState, ShardMovePlan,
+    BackupScheduleKind, BackupScheduleState, ClusterAttributes, ClusterChange, ExecuteError, ShardMovePlan,
 };
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -212,16 +212,16 @@ pub trait NodeApi: Send + Sync + 'static {
     }
 
     /// The state of a schedule, as far as this node knows.
-    fn known_schedule_state(&self, kind: ScheduleKind) -> ScheduleState {
+    fn known_schedule_state(&self, kind: BackupScheduleKind) -> BackupScheduleState {
         self.attributes().schedule_state(kind)
     }
 
     /// The same, with what changes within an epoch fresh from the controller's leader.
     fn fetch_schedule_state(
         &self,
-        kind: ScheduleKind,
+        kind: BackupScheduleKind,
         _deadline: Instant,
-    ) -> BoxFuture<'_, Result<ScheduleState, ExecuteError>> {
+    ) -> BoxFuture<'_, Result<BackupScheduleState, ExecuteError>> {
         Box::pin(std::future::ready(Ok(self.known_schedule_state(kind))))
     }
 

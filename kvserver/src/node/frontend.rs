@@ -38,8 +38,8 @@ use proto::{
 };
 use raftstore::{DiskSpaceMeasurement, Host, RaftMemberAddresses};
 use shardctrler::{
-    ClusterAttributes, ClusterChange, ControllerHandle, DiskConflict, ExecuteError, ScheduleKind,
-    ScheduleState, ShardMovePlan,
+    BackupScheduleKind, BackupScheduleState, ClusterAttributes, ClusterChange, ControllerHandle,
+    DiskConflict, ExecuteError, ShardMovePlan,
 };
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -319,15 +319,15 @@ impl NodeApi for NodeService {
         self.router.authenticator.corrected_time_ms(self.router.host.clock_ms())
     }
 
-    fn known_schedule_state(&self, kind: ScheduleKind) -> ScheduleState {
+    fn known_schedule_state(&self, kind: BackupScheduleKind) -> BackupScheduleState {
         self.controller.known_schedule_state(kind)
     }
 
     fn fetch_schedule_state(
         &self,
-        kind: ScheduleKind,
+        kind: BackupScheduleKind,
         deadline: Instant,
-    ) -> BoxFuture<'_, Result<ScheduleState, ExecuteError>> {
+    ) -> BoxFuture<'_, Result<BackupScheduleState, ExecuteError>> {
         self.controller.fetch_schedule_state(kind, time_left(deadline)).boxed()
     }
 
@@ -595,7 +595,7 @@ impl NodeApi for NodeService {
         into.single("flotilla_ready", MetricKind::Gauge, "1 while /readyz answers 200.", is_ready);
         let help = "1 while the node reaches no group's leader and sends its clients away.";
         into.single("flotilla_cut_off", MetricKind::Gauge, help, u64::from(*self.is_cut_off.borrow()));
-        for kind in ScheduleKind::ALL {
+        for kind in BackupScheduleKind::ALL {
             kvserver_http::write_schedule_metrics(
                 &self.known_schedule_state(kind),
                 self.majority_time_ms(),

@@ -12,7 +12,7 @@ use crate::founding::FoundingVerdict;
 use crate::given_up::GivenUpGroup;
 use crate::leader_preferences::LeaderPreferences;
 use crate::restore_points::{RecorderReport, RestorePointChange, RestorePointSchedule};
-use crate::schedule::{BackupRecord, BackupSchedule, ScheduleKind};
+use crate::schedule::{BackupRecord, BackupSchedule, BackupScheduleKind};
 use proto::{Epoch, GroupId, NodeId, RateLimitSubject, Revision, ShardId, ShardSet};
 
 const GROUP: GroupId = GroupId(2);
@@ -237,7 +237,9 @@ fn golden_shared_retention() {
     let tiered = BackupSchedule { keep: Some("k".into()), ..schedule() };
     assert_eq!(bytes_of(&tiered), [1, b'd', 5, 6, 0, 3, 1, b'k']);
     assert_eq!(proto::decode(&proto::encode(&tiered)), Ok(tiered.clone()));
-    for (kind, schedule) in [(ScheduleKind::Backups, tiered), (ScheduleKind::RestorePoints, schedule())] {
+    for (kind, schedule) in
+        [(BackupScheduleKind::Backups, tiered), (BackupScheduleKind::RestorePoints, schedule())]
+    {
         let change = kind.set_schedule(Some(schedule), 0);
         assert!(change.check_level(proto::FormatLevel::RESTORE_POINTS).is_err());
         change.check_level(proto::FormatLevel::SHARED_RETENTION).unwrap();

@@ -2,16 +2,16 @@
 
 use super::{ControllerHandle, ExecuteError};
 use crate::api::{ControllerRpcRequest, ControllerRpcResponse};
-use crate::schedule::ScheduleKind;
-use crate::schedule_state::ScheduleState;
+use crate::schedule::BackupScheduleKind;
+use crate::schedule_state::BackupScheduleState;
 use std::sync::PoisonError;
 use std::time::Duration;
 
 impl ControllerHandle {
     /// The state that was last fetched, or that of a later map.
-    pub fn known_schedule_state(&self, kind: ScheduleKind) -> ScheduleState {
+    pub fn known_schedule_state(&self, kind: BackupScheduleKind) -> BackupScheduleState {
         let (epoch, fetched) = self.restore_points.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        match kind == ScheduleKind::RestorePoints && epoch >= self.epoch() {
+        match kind == BackupScheduleKind::RestorePoints && epoch >= self.epoch() {
             true => (&fetched).into(),
             false => self.attributes.borrow().schedule_state(kind),
         }
@@ -23,9 +23,9 @@ impl ControllerHandle {
     /// If no leader answers in time.
     pub async fn fetch_schedule_state(
         &self,
-        kind: ScheduleKind,
+        kind: BackupScheduleKind,
         deadline: Duration,
-    ) -> Result<ScheduleState, ExecuteError> {
+    ) -> Result<BackupScheduleState, ExecuteError> {
         let mapped = self.attributes.borrow().schedule_state(kind);
         // A leader of an earlier build would not understand the request for an unused state.
         if mapped.heartbeats.is_none() || !mapped.has_history {
@@ -33,7 +33,7 @@ impl ControllerHandle {
         }
         match self.call_leader(&ControllerRpcRequest::RestorePoints, deadline).await? {
             ControllerRpcResponse::RestorePoints(epoch, state) => {
-                let fetched = ScheduleState::from(&*state);
+                let fetched = BackupScheduleState::from(&*state);
                 *self.restore_points.lock().unwrap_or_else(PoisonError::into_inner) = (epoch, *state);
                 Ok(fetched)
             }

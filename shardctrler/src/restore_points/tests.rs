@@ -2,7 +2,7 @@
 
 use super::RestorePointChange::{Claim, Fail, Record, Report, Schedule};
 use super::*;
-use crate::schedule_state::ScheduleState;
+use crate::schedule_state::BackupScheduleState;
 
 fn schedule(interval_ms: u64, now_ms: u64) -> RestorePointChange {
     let schedule = RestorePointSchedule { destination: "/p".into(), interval_ms, ..Default::default() };
@@ -41,7 +41,7 @@ fn points_of_a_command_count() {
         without_files,
     };
     let ages = |changes: &[RestorePointChange]| {
-        let state = ScheduleState::from(&state_after(changes));
+        let state = BackupScheduleState::from(&state_after(changes));
         (state.age_ms(100), state.age_limit_ms())
     };
     assert_eq!(ages(&[record(true)]), (Some(30), Some(303_000)));
@@ -57,6 +57,6 @@ fn a_counted_run_leaves_the_expectation() {
         |interval_ms| Record { outcome: Ok(BackupRecord::new(70, "/c")), interval_ms, without_files: false };
     for (later, limit_ms) in [(None, Some(303_000)), (Some(0), None)] {
         let state = state_after(&[record(Some(1_000)), record(later)]);
-        assert_eq!(ScheduleState::from(&state).age_limit_ms(), limit_ms);
+        assert_eq!(BackupScheduleState::from(&state).age_limit_ms(), limit_ms);
     }
 }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use service_host::{Automation, RestoreTarget};
 use service_recipes::{from_json, missing_space_as_empty, to_json};
-use shardctrler::{ClusterAttributes, ScheduleKind};
+use shardctrler::{BackupScheduleKind, ClusterAttributes};
 use std::time::Duration;
 
 const KEY: &str = "waiting-schedules";
@@ -23,32 +23,32 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The schedules that wait in a restored cluster.
 pub(crate) const BACKUP_SCHEDULES: Automation = Automation::new("backup-schedules", access::SPACE, KEY)
-    .described_by(|_, value| from_json::<BackupSchedules>(value)?.describe());
+    .described_by(|_, value| from_json::<WaitingBackupSchedules>(value)?.describe());
 
 /// See the module.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct BackupSchedules {
+pub(crate) struct WaitingBackupSchedules {
     backups: Option<BackupScheduleJson>,
     restore_points: Option<BackupScheduleJson>,
     /// Whether the nodes had a passphrase for them; `None` if that is unknown.
     is_encrypted: Option<bool>,
 }
 
-impl BackupSchedules {
+impl WaitingBackupSchedules {
     /// Those of a running cluster; none if it runs a release without schedules.
     pub(crate) async fn fetch(admin: &AdminClient) -> Result<Self, Error> {
-        let backups = admin.fetch_schedule_status(ScheduleKind::Backups).await?;
+        let backups = admin.fetch_schedule_status(BackupScheduleKind::Backups).await?;
         Ok(Self {
             is_encrypted: backups.as_ref().and_then(|status| status.is_encrypted),
             backups: backups.and_then(|status| status.schedule),
-            restore_points: admin.fetch_schedule(ScheduleKind::RestorePoints).await?,
+            restore_points: admin.fetch_schedule(BackupScheduleKind::RestorePoints).await?,
         })
     }
 
     /// Those in the map of a stopped cluster.
     pub(crate) fn from_attributes(attributes: &ClusterAttributes) -> Self {
-        let [backups, restore_points] =
-            ScheduleKind::ALL.map(|kind| BackupScheduleJson::from_state(&attributes.schedule_state(kind)));
+        let [backups, restore_points] = BackupScheduleKind::ALL
+            .map(|kind| BackupScheduleJson::from_state(&attributes.schedule_state(kind)));
         Self { backups, restore_points, is_encrypted: None }
     }
 
@@ -57,8 +57,8 @@ impl BackupSchedules {
         (self.backups.is_some() || self.restore_points.is_some()).then_some(self)
     }
 
-    fn by_kind(&self) -> impl Iterator<Item = (ScheduleKind, &BackupScheduleJson)> {
-        let both = ScheduleKind::ALL.into_iter().zip([&self.backups, &self.restore_points]);
+    fn by_kind(&self) -> impl Iterator<Item = (BackupScheduleKind, &BackupScheduleJson)> {
+        let both = BackupScheduleKind::ALL.into_iter().zip([&self.backups, &self.restore_points]);
         both.filter_map(|(kind, schedule)| Some((kind, schedule.as_ref()?)))
     }
 
@@ -89,10 +89,10 @@ impl BackupSchedules {
 pub(super) async fn start_waiting_schedules(admin: &AdminClient, client: &Client) -> Result<(), Error> {
     let client = client.space(access::SPACE);
     let Some(stored) = missing_space_as_empty(client.get(KEY).await)? else { return Ok(()) };
-    let waiting: BackupSchedules = from_json(&stored.bytes).ok_or_else(|| {
+    let waiting: WaitingBackupSchedules = from_json(&stored.bytes).ok_or_else(|| {
         Error::Failed(format!("the key {KEY} in the space {} is unreadable", access::SPACE))
     })?;
-    let own = BackupSchedules::fetch(admin).await?;
+    let own = WaitingBackupSchedules::fetch(admin).await?;
     let lacking = waiting.by_kind().filter(|(kind, _)| own.by_kind().all(|(own, _)| own != *kind));
     let changes =
         Vec::from_iter(lacking.map(|(kind, it)| AdminCall::put(BackupScheduleJson::path(kind), json!(it))));
@@ -118,7 +118,7 @@ pub(super) async fn start_waiting_schedules(admin: &AdminClient, client: &Client
 async fn has_plain_node(admin: &AdminClient, client: &Client) -> Result<bool, Error> {
     let answers = client.cluster().await?.nodes.into_iter().map(|node| async {
         let asking = AdminClient::for_nodes(&admin.context, vec![node.http], NODE_TIMEOUT);
-        asking.fetch_schedule_status(ScheduleKind::Backups).await.ok()??.is_encrypted
+        asking.fetch_schedule_status(BackupScheduleKind::Backups).await.ok()??.is_encrypted
     });
     Ok(join_all(answers).await.contains(&Some(false)))
 }

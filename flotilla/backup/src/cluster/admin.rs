@@ -2,12 +2,12 @@
 
 use super::connector::{AdminCall, AdminOptions, AdminReply, Context};
 use crate::error::Error;
-use kvserver::service::{BackupScheduleJson, ScheduleStatusJson};
+use kvserver::service::{BackupScheduleJson, BackupStatusJson};
 use kvserver::service::{ClusterIdentityJson, ControllerMapJson, RateLimitsJson, UpgradeJson};
 use proto::FormatLevel;
 use reqwest::Method;
 use serde::de::DeserializeOwned;
-use shardctrler::ScheduleKind;
+use shardctrler::BackupScheduleKind;
 use std::time::Duration;
 
 /// The timeout of a request for which the options have none. It is long because a node may be starting.
@@ -24,14 +24,14 @@ impl AdminClient {
     /// `None` if the nodes run a release without that schedule.
     pub(crate) async fn fetch_schedule_status(
         &self,
-        kind: ScheduleKind,
-    ) -> Result<Option<ScheduleStatusJson>, Error> {
-        self.fetch_if_served(AdminCall::get(ScheduleStatusJson::path(kind))).await
+        kind: BackupScheduleKind,
+    ) -> Result<Option<BackupStatusJson>, Error> {
+        self.fetch_if_served(AdminCall::get(BackupStatusJson::path(kind))).await
     }
 
     pub(crate) async fn fetch_schedule(
         &self,
-        kind: ScheduleKind,
+        kind: BackupScheduleKind,
     ) -> Result<Option<BackupScheduleJson>, Error> {
         Ok(self.fetch_schedule_status(kind).await?.and_then(|status| status.schedule))
     }

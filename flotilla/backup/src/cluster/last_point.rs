@@ -5,15 +5,16 @@ use super::connector::Context;
 use crate::error::Error;
 use crate::store::point_name::PointName;
 use common::terminal_escape::escape_line;
-use shardctrler::ScheduleKind;
+use shardctrler::BackupScheduleKind;
 
 /// The last point's name and its printable address, if it was taken after `after_ms`.
 pub(crate) async fn fetch_later_point(
     context: &Context,
     after_ms: u64,
 ) -> Result<Option<(PointName, String)>, Error> {
-    let status =
-        AdminClient::new(context, DEFAULT_TIMEOUT).fetch_schedule_status(ScheduleKind::RestorePoints).await?;
+    let status = AdminClient::new(context, DEFAULT_TIMEOUT)
+        .fetch_schedule_status(BackupScheduleKind::RestorePoints)
+        .await?;
     let location = status.as_ref().and_then(|status| status.last_good()).unwrap_or_default();
     let point = location.rsplit('/').next().and_then(PointName::parse);
     Ok(point.filter(|point| point.key.taken_ms() > after_ms).map(|point| (point, escape_line(location))))

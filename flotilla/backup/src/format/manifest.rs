@@ -12,7 +12,7 @@
 use super::damage::BackupDamage;
 use super::merge::EntryMerger;
 use super::parts::{BackupPartReader, corruption_error};
-use crate::automation::schedules::BackupSchedules;
+use crate::automation::schedules::WaitingBackupSchedules;
 use crate::error::Error;
 use crate::kinds::names_blobs;
 use crate::store::encryption::EncryptionHeader;
@@ -102,7 +102,7 @@ pub struct BackupManifest {
     pub(crate) rate_limits: RateLimitsJson,
     /// `None` if the cluster had none, and in backups before level 6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) schedules: Option<BackupSchedules>,
+    pub(crate) schedules: Option<WaitingBackupSchedules>,
     pub(crate) parts: Vec<String>,
     /// The position among the folder's dated backups; `None` if not dated, or taken by an earlier build.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -14,7 +14,7 @@ use raftstore::mutation::{Mutation, is_on};
 use raftstore::{SystemClock, WallClockSource};
 use service_catalog::{all_data_kinds, all_services};
 use service_host::{ConsumerOffsets, LostShards, PartitionEndSource};
-use shardctrler::ScheduleKind;
+use shardctrler::BackupScheduleKind;
 use std::time::Duration;
 
 /// How long an offset in another lost group is waited for.
@@ -57,7 +57,7 @@ pub(super) async fn report_tokens(
 async fn has_later_backup(admin: &AdminClient, source: &ShardSource) -> Result<bool, Error> {
     let now_ms = SystemClock.now_ms();
     let mut last_ms = None;
-    for kind in ScheduleKind::ALL {
+    for kind in BackupScheduleKind::ALL {
         let age_ms = admin.fetch_schedule_status(kind).await?.and_then(|it| it.last_good().and(it.age_ms));
         last_ms = last_ms.max(age_ms.map(|age_ms| now_ms.saturating_sub(age_ms)));
     }

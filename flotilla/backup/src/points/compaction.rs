@@ -14,7 +14,7 @@ use crate::observer::Observer;
 use crate::random_id::random_u64;
 use crate::retention::removal::{REMOVED, ignore_absence, remove_if};
 use crate::store::point_name::{DAMAGED, PointKey, PointName};
-use shardctrler::Retention;
+use shardctrler::BackupRetention;
 use std::collections::HashMap;
 use std::io;
 use std::ops::RangeInclusive;
@@ -49,7 +49,7 @@ struct RewriteBackoff {
 /// See the module.
 pub(super) struct PointCompaction {
     catalog: PointCatalog,
-    rule: Retention,
+    rule: BackupRetention,
     observer: Arc<dyn Observer>,
     passes: u64,
     /// The pass in which each link of the latest chain is next verified.
@@ -62,7 +62,7 @@ pub(super) struct PointCompaction {
 }
 
 impl PointCompaction {
-    pub(super) fn new(catalog: PointCatalog, rule: Retention, observer: Arc<dyn Observer>) -> Self {
+    pub(super) fn new(catalog: PointCatalog, rule: BackupRetention, observer: Arc<dyn Observer>) -> Self {
         Self {
             catalog,
             rule,

@@ -9,7 +9,7 @@
 use super::catalog::{CatalogPoint, chain_indexes};
 use crate::retention::history::{RetentionCandidate, RetentionVerdict, judge_history};
 use crate::store::point_name::PointKey;
-use shardctrler::Retention;
+use shardctrler::BackupRetention;
 
 /// Compaction shortens longer chains.
 pub(super) const CHAIN_TARGET: usize = 32;
@@ -40,13 +40,17 @@ pub(super) struct PruningPlan {
 }
 
 /// The next merge, if a chain is too long.
-pub(super) fn plan_shortening(points: &[CatalogPoint], rule: &Retention) -> Option<PointRewrite> {
+pub(super) fn plan_shortening(points: &[CatalogPoint], rule: &BackupRetention) -> Option<PointRewrite> {
     let index = points.iter().position(|point| point.is_intact() && point.chain_length > CHAIN_TARGET)?;
     choose_merge(points, index, rule)
 }
 
 /// The best merge among the newest [`CHAIN_TARGET`] links of the chain of the point at `index`.
-pub(super) fn choose_merge(points: &[CatalogPoint], index: usize, rule: &Retention) -> Option<PointRewrite> {
+pub(super) fn choose_merge(
+    points: &[CatalogPoint],
+    index: usize,
+    rule: &BackupRetention,
+) -> Option<PointRewrite> {
     let verdicts = judge_points(points, rule);
     let links = chain_indexes(points, index).filter(|link| points[*link].base_index.is_some());
     let links = Vec::from_iter(links.take(CHAIN_TARGET));
@@ -70,7 +74,7 @@ pub(super) fn choose_merge(points: &[CatalogPoint], index: usize, rule: &Retenti
 }
 
 /// Plans nothing while the latest point is broken.
-pub(super) fn plan_pruning(points: &[CatalogPoint], rule: &Retention) -> PruningPlan {
+pub(super) fn plan_pruning(points: &[CatalogPoint], rule: &BackupRetention) -> PruningPlan {
     let verdicts = judge_points(points, rule);
     let mut stays = Vec::from_iter(
         points
@@ -118,7 +122,7 @@ fn choose_history_start(
     Some(if is_paid_for || is_overdue { first_live } else { full })
 }
 
-fn judge_points(points: &[CatalogPoint], rule: &Retention) -> Vec<RetentionVerdict> {
+fn judge_points(points: &[CatalogPoint], rule: &BackupRetention) -> Vec<RetentionVerdict> {
     let entries = points.iter().map(|point| RetentionCandidate {
         recorded_ms: point.summary.recorded_ms,
         coverage: point.summary.coverage,

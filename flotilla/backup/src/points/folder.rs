@@ -14,7 +14,7 @@ use crate::retention::create_folders_durably;
 use crate::retention::rollback::check_not_rolled_back;
 use crate::store::path::BackupPath;
 use crate::store::point_name::PointName;
-use shardctrler::Retention;
+use shardctrler::BackupRetention;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ pub(super) const POINT_CHAIN_MAX: usize = 2 * CHAIN_TARGET;
 /// See the module.
 pub(crate) struct PointFolder {
     catalog: PointCatalog,
-    pub(super) rule: Retention,
+    pub(super) rule: BackupRetention,
     pub(super) interval: Duration,
     pub(super) observer: Arc<dyn Observer>,
 }
@@ -48,7 +48,7 @@ impl PointFolder {
     pub(crate) fn open(
         path: &BackupPath,
         cluster_id: Option<&str>,
-        rule: Option<Retention>,
+        rule: Option<BackupRetention>,
         interval: Duration,
         observer: Arc<dyn Observer>,
     ) -> Result<Self, Error> {
@@ -178,7 +178,7 @@ impl PointFolder {
 }
 
 /// The retention rule of the latest point in the folder at `path`; `None` if there is no such point, or its rule is invalid.
-pub fn read_folder_retention(path: &BackupPath) -> Result<Option<Retention>, Error> {
+pub fn read_folder_retention(path: &BackupPath) -> Result<Option<BackupRetention>, Error> {
     if path.entry_names().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound) {
         return Ok(None);
     }

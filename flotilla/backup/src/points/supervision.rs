@@ -9,9 +9,9 @@ use crate::error::Error;
 use crate::format::draft::check_writable;
 use crate::store::path::BackupPath;
 use crate::store::point_name::group_generations;
-use kvserver::service::ScheduleStatusJson;
+use kvserver::service::BackupStatusJson;
 use serde_json::json;
-use shardctrler::{BackupRecord, ScheduleKind};
+use shardctrler::{BackupRecord, BackupScheduleKind};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -83,14 +83,14 @@ pub async fn report_point_attempt(
         "taken_ms": taken_ms, "location": location, "error": attempt.as_ref().err(), "interval_ms": interval_ms,
         "has_count": options.count.is_some(), "without_files": options.without_files,
     });
-    let call = AdminCall::post(ScheduleStatusJson::path(ScheduleKind::RestorePoints), body);
+    let call = AdminCall::post(BackupStatusJson::path(BackupScheduleKind::RestorePoints), body);
     AdminClient::new(context, REPORT_TIMEOUT).send_if_supported(&call).await.map(drop)
 }
 
 /// The folder of the cluster's scheduled points, or else that of its last point.
 pub async fn fetch_point_folder(context: &Context) -> Result<PathBuf, Error> {
     let admin = AdminClient::new(context, DEFAULT_TIMEOUT);
-    let status = admin.fetch_schedule_status(ScheduleKind::RestorePoints).await?;
+    let status = admin.fetch_schedule_status(BackupScheduleKind::RestorePoints).await?;
     if let Some(schedule) = status.as_ref().and_then(|status| status.schedule.as_ref()) {
         return Ok(
             Path::new(&schedule.destination).join(fetch_cluster_id(context).await?.unwrap_or_default())

@@ -11,7 +11,7 @@ use super::revisions::RevisionPlan;
 use super::selection::LoadSelection;
 use super::shortage::retry_while_full;
 use super::{files, rate_limits, sequences, signing_key, spaces, stages, tree_loads};
-use crate::automation::schedules::BackupSchedules;
+use crate::automation::schedules::WaitingBackupSchedules;
 use crate::automation::tokens::{BackupTokens, TOKENS};
 use crate::check::verify_backups;
 use crate::cluster::connector::Context;
@@ -155,7 +155,7 @@ impl<'a> BulkLoad<'a> {
     }
 
     /// The schedules of backups that the cluster inherits.
-    pub(super) fn returning_schedules(&self) -> Option<&BackupSchedules> {
+    pub(super) fn returning_schedules(&self) -> Option<&WaitingBackupSchedules> {
         self.chain[0].manifest.schedules.as_ref().filter(|_| self.is_new_cluster())
     }
 

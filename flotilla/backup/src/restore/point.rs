@@ -11,7 +11,7 @@ use crate::points::lookup::{find_backup_at, find_backup_by_id};
 use crate::points::supervision::fetch_point_folder;
 use crate::points::time::parse_point_time;
 use crate::store::path::BackupPath;
-use shardctrler::ScheduleKind;
+use shardctrler::BackupScheduleKind;
 use std::path::PathBuf;
 
 /// Where the cluster records its restore points, or else its scheduled backups.
@@ -21,7 +21,7 @@ pub async fn fetch_scheduled_destination(context: &Context) -> Result<PathBuf, E
         found => return found,
     };
     let admin = AdminClient::new(context, DEFAULT_TIMEOUT);
-    let schedule = admin.fetch_schedule(ScheduleKind::Backups).await?.ok_or(no_points)?;
+    let schedule = admin.fetch_schedule(BackupScheduleKind::Backups).await?.ok_or(no_points)?;
     Ok(PathBuf::from(schedule.destination).join(fetch_cluster_id(context).await?.unwrap_or_default()))
 }
 

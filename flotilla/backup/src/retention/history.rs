@@ -1,7 +1,7 @@
 //! Applies a retention rule to a history of dated backups or restore points. It reads no file and no clock.
 
 use crate::format::manifest::BackupManifest;
-use shardctrler::Retention;
+use shardctrler::BackupRetention;
 
 /// What a backup would bring back.
 #[derive(Clone, Copy, Debug, Default)]
@@ -29,7 +29,7 @@ pub(crate) struct RetentionCandidate {
 pub(crate) struct RetentionVerdict {
     /// The last tier that keeps it.
     pub(crate) tier: usize,
-    /// In the unit of [`Retention::age_max`].
+    /// In the unit of [`BackupRetention::age_max`].
     pub(crate) age: u64,
     pub(crate) is_expired: bool,
     /// Whether a coarser tier has taken over. One that does not count may be repaired until it expires.
@@ -49,7 +49,7 @@ impl From<&BackupManifest> for BackupCoverage {
 }
 
 /// A verdict for each of the `entries`, which begin with the oldest.
-pub(crate) fn judge_history(entries: &[RetentionCandidate], rule: &Retention) -> Vec<RetentionVerdict> {
+pub(crate) fn judge_history(entries: &[RetentionCandidate], rule: &BackupRetention) -> Vec<RetentionVerdict> {
     let now_ms = entries.last().map_or(0, |latest| latest.recorded_ms);
     let criteria: [fn(BackupCoverage) -> bool; 4] = [
         |it| it.has_all_keys,

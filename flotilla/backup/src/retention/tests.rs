@@ -37,7 +37,7 @@ const NOW_MS: u64 = 1_798_000_000_000;
 const AHEAD: &str = "2036-01-01T03-00-00Z";
 const BEHIND: &str = "2016-01-01T03-00-00Z";
 
-fn keep(count: u32) -> Option<Retention> {
+fn keep(count: u32) -> Option<BackupRetention> {
     count.to_string().parse().ok()
 }
 

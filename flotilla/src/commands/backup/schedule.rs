@@ -8,11 +8,11 @@ use crate::commands::status::backups::describe_schedule;
 use common::time::TimeForm;
 use common::units::parse_duration;
 use flotilla_backup::{bucket_name, warn_of_missing_recovery_key};
-use kvserver::service::{BackupScheduleJson, RetentionJson, ScheduleStatusJson};
+use kvserver::service::{BackupRetentionJson, BackupScheduleJson, BackupStatusJson};
 use serde_json::json;
 use service_cli::arguments::{read_time_argument, to_millis};
 use service_cli::{Failure, RouteCall};
-use shardctrler::{Retention, ScheduleKind};
+use shardctrler::{BackupRetention, BackupScheduleKind};
 use std::path::Path;
 
 const DAY_MS: u64 = 86_400_000;
@@ -50,7 +50,7 @@ enum BackupScheduleCommand {
         at: Option<u64>,
         /// Which backups stay, with those that they build on: a count, or tiers such as 1d:7d,7d:90d [default for a new schedule: 7]
         #[arg(long, value_name = "RULE")]
-        keep: Option<Retention>,
+        keep: Option<BackupRetention>,
     },
     /// Stop taking backups; the existing ones stay
     #[command(visible_alias = "remove")]
@@ -78,7 +78,7 @@ pub(crate) struct ScheduleFieldArgs {
 pub(super) async fn run_schedule_command(
     BackupScheduleArgs { admin, command }: &BackupScheduleArgs,
 ) -> Result<(), Failure> {
-    let kind = ScheduleKind::Backups;
+    let kind = BackupScheduleKind::Backups;
     match command {
         None | Some(BackupScheduleCommand::Show) => show_schedule(admin, kind).await,
         Some(BackupScheduleCommand::Create { fields, every, at, keep }) => {
@@ -89,26 +89,29 @@ pub(super) async fn run_schedule_command(
     }
 }
 
-pub(crate) async fn show_schedule(admin: &AdminConnectionArgs, kind: ScheduleKind) -> Result<(), Failure> {
-    let text = |status: &ScheduleStatusJson| {
+pub(crate) async fn show_schedule(
+    admin: &AdminConnectionArgs,
+    kind: BackupScheduleKind,
+) -> Result<(), Failure> {
+    let text = |status: &BackupStatusJson| {
         let none = status.schedule.is_none().then(|| format!("{} schedule: none\n", kind.noun()));
         describe_schedule(status) + &none.unwrap_or_default()
     };
-    admin::request_and_print(admin, RouteCall::get(ScheduleStatusJson::path(kind)), text).await
+    admin::request_and_print(admin, RouteCall::get(BackupStatusJson::path(kind)), text).await
 }
 
 /// Changes what is named, and prints `done`.
 pub(crate) async fn set_schedule(
     admin: &AdminConnectionArgs,
-    kind: ScheduleKind,
+    kind: BackupScheduleKind,
     ScheduleFieldArgs { destination, without_files, with_files, yes }: &ScheduleFieldArgs,
-    (interval_ms, offset_ms, keep): (Option<u64>, Option<u64>, Option<&Retention>),
+    (interval_ms, offset_ms, keep): (Option<u64>, Option<u64>, Option<&BackupRetention>),
     done: &str,
 ) -> Result<(), Failure> {
     destination.as_deref().map_or(Ok(()), check_destination_address)?;
     let mut body = json!({
         "destination": destination, "interval_ms": interval_ms, "offset_ms": offset_ms,
-        "keep": keep.map(|rule| RetentionJson::from(rule.to_string())),
+        "keep": keep.map(|rule| BackupRetentionJson::from(rule.to_string())),
         "without_files": (*without_files || *with_files).then_some(without_files),
     });
     // Earlier releases refuse a null.
@@ -126,7 +129,10 @@ pub(crate) async fn set_schedule(
     Ok(())
 }
 
-pub(crate) async fn delete_schedule(admin: &AdminConnectionArgs, kind: ScheduleKind) -> Result<(), Failure> {
+pub(crate) async fn delete_schedule(
+    admin: &AdminConnectionArgs,
+    kind: BackupScheduleKind,
+) -> Result<(), Failure> {
     let done = format!("no {}s are scheduled", kind.noun());
     admin::request_map_change(admin, RouteCall::delete(BackupScheduleJson::path(kind)), &done).await
 }
@@ -144,7 +150,7 @@ fn check_destination_address(destination: &str) -> Result<(), Failure> {
 pub(crate) fn parse_interval_ms(text: &str) -> Result<u64, String> {
     // `--every 24` is not meant as seconds.
     let ms = Some(to_millis(parse_duration(text)?)).filter(|_| text.ends_with(char::is_alphabetic));
-    ms.filter(|ms| ScheduleKind::Backups.interval_ms_range().contains(ms))
+    ms.filter(|ms| BackupScheduleKind::Backups.interval_ms_range().contains(ms))
         .ok_or_else(|| "expected 1s to 366d, with its unit".to_owned())
 }
 

@@ -19,7 +19,7 @@ use service_cli::output::OutputFormat;
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::format_bytes;
 use service_cli::{Failure, NodesFlag, ShutdownSignal, confirm_loss};
-use shardctrler::{BackupRecord, Retention, ScheduleKind};
+use shardctrler::{BackupRecord, BackupRetention, BackupScheduleKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -50,7 +50,7 @@ pub(super) struct RecordArgs {
     every: u64,
     /// Which points stay: a count, or tiers [default: the folder's last rule; in a new folder, all:2h,1h:2d,1d:14d]
     #[arg(long, value_name = "RULE")]
-    keep: Option<Retention>,
+    keep: Option<BackupRetention>,
     /// Leave out buckets, files, topics, logs and metrics
     #[arg(long)]
     without_files: bool,
@@ -117,7 +117,7 @@ pub(super) async fn run(args: &RecordArgs) -> Result<(), Failure> {
 pub(super) fn parse_point_interval_ms(text: &str) -> Result<u64, String> {
     let ms = parse_interval_ms(text)
         .ok()
-        .filter(|ms| ScheduleKind::RestorePoints.interval_ms_range().contains(ms));
+        .filter(|ms| BackupScheduleKind::RestorePoints.interval_ms_range().contains(ms));
     ms.ok_or_else(|| "expected 1s to 1d, with its unit".to_owned())
 }
 

@@ -4,7 +4,7 @@ use super::record::parse_point_interval_ms;
 use crate::commands::admin::{AdminConnectionArgs, EXIT_CODES};
 use crate::commands::backup::schedule::{ScheduleFieldArgs, delete_schedule, set_schedule, show_schedule};
 use service_cli::Failure;
-use shardctrler::{Retention, ScheduleKind};
+use shardctrler::{BackupRetention, BackupScheduleKind};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXIT_CODES)]
@@ -34,7 +34,7 @@ enum ScheduleCommand {
         every: Option<u64>,
         /// Which points stay: a count, or tiers [default for a new schedule: the folder's last rule; in a new folder, all:2h,1h:2d,1d:14d]
         #[arg(long, value_name = "RULE")]
-        keep: Option<Retention>,
+        keep: Option<BackupRetention>,
     },
     /// Stop recording, and stop warning of overdue points; the existing ones stay
     #[command(after_long_help = "Example:\n  flotilla restore-point schedule delete")]
@@ -42,7 +42,7 @@ enum ScheduleCommand {
 }
 
 pub(super) async fn run(ScheduleArgs { admin, command }: &ScheduleArgs) -> Result<(), Failure> {
-    let kind = ScheduleKind::RestorePoints;
+    let kind = BackupScheduleKind::RestorePoints;
     match command {
         None | Some(ScheduleCommand::Show) => show_schedule(admin, kind).await,
         Some(ScheduleCommand::Create { fields, every, keep }) => {

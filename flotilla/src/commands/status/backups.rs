@@ -1,13 +1,13 @@
 //! A schedule and its last backup or restore point, as `flotilla status` and the `schedule` commands show them.
 
-use kvserver::service::ScheduleStatusJson;
+use kvserver::service::BackupStatusJson;
 use service_cli::terminal::{format_duration_ms, format_lines};
-use shardctrler::ScheduleKind;
+use shardctrler::BackupScheduleKind;
 
 /// Empty for the restore points of a cluster that does not use them.
-pub(crate) fn describe_schedule(status: &ScheduleStatusJson) -> String {
+pub(crate) fn describe_schedule(status: &BackupStatusJson) -> String {
     let noun = status.kind().noun();
-    let is_dated = status.kind() == ScheduleKind::Backups;
+    let is_dated = status.kind() == BackupScheduleKind::Backups;
     let (title, overdue) =
         (if is_dated { "good backup" } else { noun }, if status.is_overdue { " (OVERDUE)" } else { "" });
     let last = match status.last_good().zip(status.age_ms) {

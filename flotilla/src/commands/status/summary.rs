@@ -14,7 +14,7 @@ use cluster_health::ValueStorageStatus;
 use cluster_health::status::{MoveStatus, NodeStatus};
 use cluster_health::{ClusterHealth, GroupAvailability, GroupHealth, ReplicaDamageReport, ResourceShortage};
 use common::sort::SortIndirect;
-use kvserver::service::{ScheduleStatusJson, SpaceJson};
+use kvserver::service::{BackupStatusJson, SpaceJson};
 use serde::Serialize;
 use service_cli::terminal::{format_bytes, format_duration_ms, format_table};
 use service_host::chunks::ReleasedBlobs;
@@ -39,9 +39,9 @@ pub(super) struct ClusterStatusSummary {
     pub(super) tolerance: Option<FailureTolerance>,
     /// `None` on an earlier release.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) backups: Option<ScheduleStatusJson>,
+    pub(super) backups: Option<BackupStatusJson>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) restore_points: Option<ScheduleStatusJson>,
+    pub(super) restore_points: Option<BackupStatusJson>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) leader_zone: Option<LeaderZoneStatus>,
     /// The moves in progress, by shard, as reported by the nodes that drive them.

@@ -6,7 +6,7 @@ use super::supervisor::{CONTROLLER_TIMEOUT, POLL_INTERVAL, ScheduleNode};
 use futures_util::future::BoxFuture;
 use kvserver::NodeApi;
 use proto::{NodeId, NodeState};
-use shardctrler::{ClusterChange, RecorderReport, ScheduleKind, ScheduleState};
+use shardctrler::{BackupScheduleKind, BackupScheduleState, ClusterChange, RecorderReport};
 use std::path::Path;
 use std::time::Duration;
 use tokio::process::Command;
@@ -30,13 +30,13 @@ const GIVE_UP: &str = "a give-up is under way, or was interrupted";
 /// See the module.
 pub(super) struct LocalScheduleNode<'a> {
     pub(super) id: NodeId,
-    pub(super) kind: ScheduleKind,
+    pub(super) kind: BackupScheduleKind,
     pub(super) node: &'a dyn NodeApi,
     pub(super) launcher: &'a BackupLauncher,
 }
 
 impl LocalScheduleNode<'_> {
-    fn build_command(&self, state: &ScheduleState) -> Result<Command, String> {
+    fn build_command(&self, state: &BackupScheduleState) -> Result<Command, String> {
         let schedule = state.schedule.as_ref().ok_or("the schedule has been removed")?;
         if !self.is_enabled() {
             return Err("backup.enabled is off on this node".to_owned());
@@ -45,15 +45,15 @@ impl LocalScheduleNode<'_> {
         }
         let every = format!("--every={}ms", schedule.interval_ms);
         let arguments = match self.kind {
-            ScheduleKind::Backups => ["backup", "--dated", "--since=last"],
-            ScheduleKind::RestorePoints => ["restore-point", "record", &every],
+            BackupScheduleKind::Backups => ["backup", "--dated", "--since=last"],
+            BackupScheduleKind::RestorePoints => ["restore-point", "record", &every],
         };
         let (mut command, folder) =
             self.launcher.build_command(&arguments, &schedule.destination, self.id, self.node)?;
         command.args(schedule.keep.as_ref().map(|rule| format!("--keep={rule}")));
         command.args(schedule.without_files.then_some("--without-files"));
         let mut has_used_folder = state.has_used_destination;
-        if self.kind == ScheduleKind::Backups {
+        if self.kind == BackupScheduleKind::Backups {
             command.args((state.failures < CHUNK_ATTEMPTS_MAX).then_some("--needs-all-chunks"));
             has_used_folder |=
                 state.last_good.as_ref().is_some_and(|good| Path::new(&good.location).starts_with(&folder));
@@ -101,7 +101,7 @@ impl ScheduleNode for LocalScheduleNode<'_> {
     fn wait_for_news(&self, term: u64) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             // The map's copy of a recorder's term may be older than the one that was fetched.
-            if self.kind == ScheduleKind::RestorePoints {
+            if self.kind == BackupScheduleKind::RestorePoints {
                 sleep(POLL_INTERVAL).await;
             }
             while self.node.known_schedule_state(self.kind).term == term {
@@ -110,7 +110,7 @@ impl ScheduleNode for LocalScheduleNode<'_> {
         })
     }
 
-    fn fetch_state(&self) -> BoxFuture<'_, Option<ScheduleState>> {
+    fn fetch_state(&self) -> BoxFuture<'_, Option<BackupScheduleState>> {
         Box::pin(async move {
             let state = self.node.fetch_schedule_state(self.kind, Instant::now() + CONTROLLER_TIMEOUT).await;
             state.inspect_err(|error| tracing::debug!(%error, "cannot read the state of a schedule")).ok()
@@ -126,7 +126,7 @@ impl ScheduleNode for LocalScheduleNode<'_> {
         })
     }
 
-    fn probe<'a>(&'a self, state: &'a ScheduleState) -> BoxFuture<'a, Result<(), String>> {
+    fn probe<'a>(&'a self, state: &'a BackupScheduleState) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move {
             self.check_leaders()?;
             let mut command = self.build_command(state)?;
@@ -137,15 +137,15 @@ impl ScheduleNode for LocalScheduleNode<'_> {
 
     fn run<'a>(
         &'a self,
-        state: &'a ScheduleState,
+        state: &'a BackupScheduleState,
         report: &'a watch::Sender<RecorderReport>,
     ) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move {
             let command = self.build_command(state)?;
             let interval = Duration::from_millis(state.schedule.as_ref().map_or(0, |it| it.interval_ms));
             let stall_timeout = match self.kind {
-                ScheduleKind::Backups => BACKUP_STALL_TIMEOUT,
-                ScheduleKind::RestorePoints => interval * 2 + STALL_MARGIN,
+                BackupScheduleKind::Backups => BACKUP_STALL_TIMEOUT,
+                BackupScheduleKind::RestorePoints => interval * 2 + STALL_MARGIN,
             };
             let factor = 2_u32.pow(state.unproven_runs.saturating_sub(1).min(STALL_DOUBLINGS_MAX));
             tokio::select! {

@@ -15,7 +15,7 @@ use service_cli::escape::shell_quote;
 use service_host::backup_reader::{
     BackupReader, RestoreChangeSummary, RestorePointSummary, RestorePreviewRequest,
 };
-use shardctrler::ScheduleKind;
+use shardctrler::BackupScheduleKind;
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -51,11 +51,11 @@ impl ChildBackupReader {
         }
         let points = self
             .node
-            .fetch_schedule_state(ScheduleKind::RestorePoints, Instant::now() + CONTROLLER_TIMEOUT)
+            .fetch_schedule_state(BackupScheduleKind::RestorePoints, Instant::now() + CONTROLLER_TIMEOUT)
             .await;
         let points = points.map_err(|error| format!("cannot read the schedule: {error}"))?;
         let schedule =
-            points.schedule.or_else(|| self.node.known_schedule_state(ScheduleKind::Backups).schedule);
+            points.schedule.or_else(|| self.node.known_schedule_state(BackupScheduleKind::Backups).schedule);
         let destination = schedule
             .ok_or("the cluster has no schedule; `flotilla restore --dry-run` reads other points")?
             .destination;

@@ -10,7 +10,7 @@
 use common::backoff::Backoff;
 use futures_util::future::BoxFuture;
 use proto::NodeId;
-use shardctrler::{ClusterChange, RecorderReport, ScheduleKind, ScheduleState};
+use shardctrler::{BackupScheduleKind, BackupScheduleState, ClusterChange, RecorderReport};
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -52,18 +52,18 @@ pub(super) trait ScheduleNode: Sync {
     fn wait_for_news(&self, term: u64) -> BoxFuture<'_, ()>;
 
     /// `None` if the controller is out of reach.
-    fn fetch_state(&self) -> BoxFuture<'_, Option<ScheduleState>>;
+    fn fetch_state(&self) -> BoxFuture<'_, Option<BackupScheduleState>>;
 
     /// Returns whether the controller has confirmed the change.
     fn send_change(&self, change: ClusterChange) -> BoxFuture<'_, bool>;
 
     /// Checks that a recorder could start here.
-    fn probe<'a>(&'a self, state: &'a ScheduleState) -> BoxFuture<'a, Result<(), String>>;
+    fn probe<'a>(&'a self, state: &'a BackupScheduleState) -> BoxFuture<'a, Result<(), String>>;
 
     /// Runs the child until it exits or hangs, or the future is dropped.
     fn run<'a>(
         &'a self,
-        state: &'a ScheduleState,
+        state: &'a BackupScheduleState,
         report: &'a watch::Sender<RecorderReport>,
     ) -> BoxFuture<'a, Result<(), String>>;
 }
@@ -100,7 +100,7 @@ struct ScheduleTerm<'a> {
     /// The term that this process has last asked for. The state shows whether it got it, even if the reply was lost.
     claimed_term: &'a AtomicU64,
     /// As this node first saw it.
-    state: ScheduleState,
+    state: BackupScheduleState,
     /// The runner's current failures in a row.
     failures: watch::Sender<u32>,
 }
@@ -148,7 +148,7 @@ impl ScheduleTerm<'_> {
         let schedule = self.state.kind.noun();
         let report = watch::Sender::default();
         tracing::info!(node = %self.id, schedule, "this node runs the schedule");
-        let is_inherited = self.state.kind == ScheduleKind::Backups
+        let is_inherited = self.state.kind == BackupScheduleKind::Backups
             && self.claimed_term.load(Ordering::Relaxed) != self.state.term;
         let error = tokio::select! {
             // A child's last point is sent before its end.
@@ -199,7 +199,7 @@ impl ScheduleTerm<'_> {
     }
 
     async fn claim_when_useful(&self) {
-        let is_recorder = self.state.kind == ScheduleKind::RestorePoints;
+        let is_recorder = self.state.kind == BackupScheduleKind::RestorePoints;
         if self.state.runner.is_none() {
             // The last run may have failed only in part. Its backoff must not delay the next period's backup.
             let delay =
@@ -270,17 +270,17 @@ impl ScheduleTerm<'_> {
         false
     }
 
-    fn claim_delay(&self, state: &ScheduleState) -> Duration {
+    fn claim_delay(&self, state: &BackupScheduleState) -> Duration {
         let backoff = match state.kind {
-            ScheduleKind::Backups => BACKUP_RETRY_DELAYS,
-            ScheduleKind::RestorePoints => Backoff::new(self.heartbeat_interval(), CLAIM_DELAY_MAX),
+            BackupScheduleKind::Backups => BACKUP_RETRY_DELAYS,
+            BackupScheduleKind::RestorePoints => Backoff::new(self.heartbeat_interval(), CLAIM_DELAY_MAX),
         };
         let backoff = state.unproven_runs.checked_sub(1).map(|earlier| backoff.delay_after(earlier));
         backoff.unwrap_or_default() + self.turn_delay(state)
     }
 
     /// The node that has failed goes last, and otherwise the one that wrote the last backup goes first.
-    fn turn_delay(&self, state: &ScheduleState) -> Duration {
+    fn turn_delay(&self, state: &BackupScheduleState) -> Duration {
         let failed = state.runner.or_else(|| state.last_error.as_ref()?.0);
         let live = self.node.live_nodes();
         let Ok(own) = live.binary_search(&self.id) else { return PROBE_DELAY_MAX };

@@ -5,17 +5,17 @@ use crate::http::context::RequestContext;
 use crate::http::response::Response;
 use crate::http::route::{POST, Route, limited_handler};
 use crate::json_integer::deserialize_integer;
-use crate::service::ScheduleStatusJson;
+use crate::service::BackupStatusJson;
 use http_routes::RoutePermission::Anything;
 use http_routes::{BodyContentDoc, Problem};
 use proto::Right;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use shardctrler::{BackupChange, BackupRecord, ClusterChange, RestorePointChange, ScheduleKind};
+use shardctrler::{BackupChange, BackupRecord, BackupScheduleKind, ClusterChange, RestorePointChange};
 
 /// The handlers check more than the permission. `Cluster(Right::Admin)` would put every point into the audit log.
 pub(super) fn routes() -> Vec<Route> {
-    let [backups, points] = ScheduleKind::ALL.map(ScheduleStatusJson::path);
+    let [backups, points] = BackupScheduleKind::ALL.map(BackupStatusJson::path);
     vec![
         Route::new(POST, backups, Anything(Right::Read), limited_handler(record_backup)).with_doc(
             map_change_doc("recordBackup", "Record a good backup")

@@ -8,14 +8,14 @@ use crate::http::problem::from_controller_error;
 use crate::http::response::Response;
 use crate::http::route::{DELETE, GET_AND_HEAD, PUT, Route, limited_handler, unlimited_handler};
 use crate::json_integer::deserialize_optional_integer;
-use crate::service::{BackupScheduleJson, RetentionJson, ScheduleStatusJson};
+use crate::service::{BackupRetentionJson, BackupScheduleJson, BackupStatusJson};
 use common::units::format_duration_ms;
 use http_routes::RoutePermission::Cluster;
 use http_routes::{BodyContentDoc, CONFIRM, Problem, ResponseDoc, RouteDoc};
 use proto::{ControllerError, Right};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use shardctrler::{BackupSchedule, Retention, ScheduleKind, ScheduleState, TEXT_CHARS_MAX};
+use shardctrler::{BackupRetention, BackupSchedule, BackupScheduleKind, BackupScheduleState, TEXT_CHARS_MAX};
 use std::path::Path;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -37,15 +37,17 @@ pub(super) fn routes() -> Vec<Route> {
     routes
 }
 
-/// `KIND` is an index into [`ScheduleKind::ALL`], because a handler is a plain function.
+/// `KIND` is an index into [`BackupScheduleKind::ALL`], because a handler is a plain function.
 fn schedule_routes<const KIND: usize>([get, set, remove]: [(&'static str, &'static str); 3]) -> Vec<Route> {
-    let kind = ScheduleKind::ALL[KIND];
-    let (status, schedule) = (ScheduleStatusJson::path(kind), BackupScheduleJson::path(kind));
+    let kind = BackupScheduleKind::ALL[KIND];
+    let (status, schedule) = (BackupStatusJson::path(kind), BackupScheduleJson::path(kind));
     vec![
         Route::new(GET_AND_HEAD, status, Cluster(Right::Read), unlimited_handler(get_status::<KIND>))
-            .with_doc(RouteDoc::new(get.0, get.1).with_parameters(&[TIMEOUT]).with_responses(&[
-                ResponseDoc::json::<ScheduleStatusJson>(200, "As far as this node knows."),
-            ])),
+            .with_doc(
+                RouteDoc::new(get.0, get.1).with_parameters(&[TIMEOUT]).with_responses(&[
+                    ResponseDoc::json::<BackupStatusJson>(200, "As far as this node knows."),
+                ]),
+            ),
         Route::new(PUT, schedule, Cluster(Right::Admin), limited_handler(set_schedule::<KIND>)).with_doc(
             map_change_doc(set.0, set.1)
                 .with_details(
@@ -74,7 +76,7 @@ struct ScheduleRequestJson {
         deserialize_with = "deserialize_optional_integer",
         skip_serializing_if = "Option::is_none"
     )]
-    #[schemars(with = "u64", range(min = 1_000, max = *ScheduleKind::Backups.interval_ms_range().end()))]
+    #[schemars(with = "u64", range(min = 1_000, max = *BackupScheduleKind::Backups.interval_ms_range().end()))]
     interval_ms: Option<u64>,
     /// Backups are due this long after each multiple of the interval since 1970; default three hours. Restore points take none.
     #[serde(
@@ -85,7 +87,7 @@ struct ScheduleRequestJson {
     #[schemars(with = "u64", range(max = u64::MAX))]
     offset_ms: Option<u64>,
     /// By default 7 for backups, and the folder's last rule for restore points.
-    keep: Option<RetentionJson>,
+    keep: Option<BackupRetentionJson>,
     /// Whether to leave out files, topics, logs and metrics; default false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "bool")]
@@ -94,12 +96,12 @@ struct ScheduleRequestJson {
 
 impl ScheduleRequestJson {
     /// Refuses what the controller would, so that nobody is asked to confirm an invalid schedule.
-    fn apply_to(&self, state: &ScheduleState) -> Result<BackupSchedule, Problem> {
+    fn apply_to(&self, state: &BackupScheduleState) -> Result<BackupSchedule, Problem> {
         let invalid = |why: &str| from_controller_error(&ControllerError::Invalid { why: why.to_owned() });
         let current =
             state.schedule.clone().or_else(|| Some(state.kind.default_schedule(self.destination.clone()?)));
         let current = current.ok_or_else(|| invalid("a new schedule needs a destination"))?;
-        let rule = self.keep.as_ref().map(|keep| keep.to_string().parse::<Retention>()).transpose();
+        let rule = self.keep.as_ref().map(|keep| keep.to_string().parse::<BackupRetention>()).transpose();
         let schedule = BackupSchedule {
             destination: self.destination.clone().unwrap_or(current.destination),
             interval_ms: self.interval_ms.unwrap_or(current.interval_ms),
@@ -123,7 +125,7 @@ impl ScheduleRequestJson {
 }
 
 /// What `new` may delete sooner than the present schedule would. The cluster reads no folder, and two names may lead to the same.
-fn describe_loss(state: &ScheduleState, new: &BackupSchedule) -> Option<String> {
+fn describe_loss(state: &BackupScheduleState, new: &BackupSchedule) -> Option<String> {
     let (rule, noun, destination) = (new.retention()?, state.kind.noun(), &new.destination);
     let old = state.schedule.as_ref();
     let is_moved = old.is_some_and(|old| Path::new(&old.destination) != Path::new(destination))
@@ -154,10 +156,10 @@ fn describe_loss(state: &ScheduleState, new: &BackupSchedule) -> Option<String> 
 
 async fn get_status<const KIND: usize>(context: RequestContext<'_>) -> Result<Response, Problem> {
     let deadline = context.server.request_deadline(&context.parse_query()?)?;
-    let (node, kind) = (&context.server.service, ScheduleKind::ALL[KIND]);
+    let (node, kind) = (&context.server.service, BackupScheduleKind::ALL[KIND]);
     let fetched = node.fetch_schedule_state(kind, deadline.min(Instant::now() + FETCH_TIMEOUT)).await;
     let state = fetched.unwrap_or_else(|_| node.known_schedule_state(kind));
-    Ok(json_response(&ScheduleStatusJson::new(&state, node.encrypts_backups(), node.majority_time_ms())))
+    Ok(json_response(&BackupStatusJson::new(&state, node.encrypts_backups(), node.majority_time_ms())))
 }
 
 async fn set_schedule<const KIND: usize>(mut context: RequestContext<'_>) -> Result<Response, Problem> {
@@ -167,7 +169,7 @@ async fn set_schedule<const KIND: usize>(mut context: RequestContext<'_>) -> Res
     let now_ms = context.server.service.majority_time_ms();
     changing
         .update_attributes(&|attributes, confirmation| {
-            let state = attributes.schedule_state(ScheduleKind::ALL[KIND]);
+            let state = attributes.schedule_state(BackupScheduleKind::ALL[KIND]);
             let schedule = request.apply_to(&state)?;
             confirmation.check(describe_loss(&state, &schedule))?;
             Ok(state.kind.set_schedule(Some(schedule), now_ms))
@@ -176,6 +178,6 @@ async fn set_schedule<const KIND: usize>(mut context: RequestContext<'_>) -> Res
 }
 
 async fn remove_schedule<const KIND: usize>(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let change = ScheduleKind::ALL[KIND].set_schedule(None, context.server.service.majority_time_ms());
+    let change = BackupScheduleKind::ALL[KIND].set_schedule(None, context.server.service.majority_time_ms());
     MapChangeOptions::from_context(&context)?.send_cluster_change(change).await
 }

@@ -4,12 +4,12 @@ use super::metrics::{MetricKind, MetricsText};
 use crate::json_integer::deserialize_integer;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
-use shardctrler::{BackupSchedule, ScheduleKind, ScheduleState};
+use shardctrler::{BackupSchedule, BackupScheduleKind, BackupScheduleState};
 
 /// The schedule of backups or of restore points, and what it has done.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "BackupStatus")]
-pub struct ScheduleStatusJson {
+pub struct BackupStatusJson {
     /// For backups: the folder or address of the last one that lacks nothing, scheduled or not.
     #[serde(default, deserialize_with = "deserialize_present", skip_serializing_if = "Option::is_none")]
     last_good: Option<Option<String>>,
@@ -59,7 +59,7 @@ pub struct BackupScheduleJson {
     #[schemars(with = "u64")]
     pub offset_ms: Option<u64>,
     /// Null for the rule of a folder of restore points.
-    pub keep: Option<RetentionJson>,
+    pub keep: Option<BackupRetentionJson>,
     /// Whether files, topics, logs and metrics are left out.
     pub without_files: bool,
 }
@@ -68,7 +68,7 @@ pub struct BackupScheduleJson {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged, expecting = "expected a count, or a rule such as 1d:14d")]
 #[schemars(rename = "BackupRetention")]
-pub enum RetentionJson {
+pub enum BackupRetentionJson {
     /// So many of the latest.
     Count(
         #[serde(deserialize_with = "deserialize_integer")]
@@ -79,13 +79,13 @@ pub enum RetentionJson {
     Rule(String),
 }
 
-impl From<String> for RetentionJson {
+impl From<String> for BackupRetentionJson {
     fn from(rule: String) -> Self {
         rule.parse().map_or(Self::Rule(rule), Self::Count)
     }
 }
 
-impl std::fmt::Display for RetentionJson {
+impl std::fmt::Display for BackupRetentionJson {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Count(count) => count.fmt(f),
@@ -96,39 +96,39 @@ impl std::fmt::Display for RetentionJson {
 
 impl BackupScheduleJson {
     /// The schedule in `state`, if there is one.
-    pub fn from_state(state: &ScheduleState) -> Option<Self> {
+    pub fn from_state(state: &BackupScheduleState) -> Option<Self> {
         let BackupSchedule { destination, interval_ms, offset_ms, keep, without_files } =
             state.schedule.clone()?;
-        let offset_ms = (state.kind == ScheduleKind::Backups).then_some(offset_ms);
+        let offset_ms = (state.kind == BackupScheduleKind::Backups).then_some(offset_ms);
         Some(Self { destination, interval_ms, offset_ms, keep: keep.map(Into::into), without_files })
     }
 
     /// The route that sets and removes it.
-    pub fn path(kind: ScheduleKind) -> &'static str {
+    pub fn path(kind: BackupScheduleKind) -> &'static str {
         match kind {
-            ScheduleKind::Backups => "/v1/cluster/backups/schedule",
-            ScheduleKind::RestorePoints => "/v1/cluster/restore-points/schedule",
+            BackupScheduleKind::Backups => "/v1/cluster/backups/schedule",
+            BackupScheduleKind::RestorePoints => "/v1/cluster/restore-points/schedule",
         }
     }
 }
 
-impl ScheduleStatusJson {
+impl BackupStatusJson {
     /// The route that serves it.
-    pub fn path(kind: ScheduleKind) -> &'static str {
+    pub fn path(kind: BackupScheduleKind) -> &'static str {
         match kind {
-            ScheduleKind::Backups => "/v1/cluster/backups",
-            ScheduleKind::RestorePoints => "/v1/cluster/restore-points",
+            BackupScheduleKind::Backups => "/v1/cluster/backups",
+            BackupScheduleKind::RestorePoints => "/v1/cluster/restore-points",
         }
     }
 
-    pub(crate) fn new(state: &ScheduleState, is_encrypted: bool, now_ms: u64) -> Self {
+    pub(crate) fn new(state: &BackupScheduleState, is_encrypted: bool, now_ms: u64) -> Self {
         let last = state.last_good.as_ref().map(|good| good.location.clone());
         let error = state.last_error.clone().map(|(node, error)| match node {
             Some(node) => format!("{node}: {error}"),
             None => error,
         });
         let age_ms = state.age_ms(now_ms);
-        let is_dated = state.kind == ScheduleKind::Backups;
+        let is_dated = state.kind == BackupScheduleKind::Backups;
         Self {
             last_good: is_dated.then(|| last.clone()),
             last_failure: is_dated.then(|| error.clone()),
@@ -145,8 +145,8 @@ impl ScheduleStatusJson {
     }
 
     /// Which schedule it is of.
-    pub fn kind(&self) -> ScheduleKind {
-        if self.last_good.is_some() { ScheduleKind::Backups } else { ScheduleKind::RestorePoints }
+    pub fn kind(&self) -> BackupScheduleKind {
+        if self.last_good.is_some() { BackupScheduleKind::Backups } else { BackupScheduleKind::RestorePoints }
     }
 
     /// The location of the last backup or point that lacks nothing.
@@ -161,12 +161,12 @@ impl ScheduleStatusJson {
 }
 
 /// Appends the gauges of a schedule.
-pub fn write_schedule_metrics(state: &ScheduleState, now_ms: u64, into: &mut MetricsText) {
+pub fn write_schedule_metrics(state: &BackupScheduleState, now_ms: u64, into: &mut MetricsText) {
     let [age, limit, failures] = match state.kind {
-        ScheduleKind::Backups => {
+        BackupScheduleKind::Backups => {
             ["flotilla_backup_age_seconds", "flotilla_backup_age_limit_seconds", "flotilla_backup_failures"]
         }
-        ScheduleKind::RestorePoints => [
+        BackupScheduleKind::RestorePoints => [
             "flotilla_restore_point_age_seconds",
             "flotilla_restore_point_age_limit_seconds",
             "flotilla_restore_point_failures",

@@ -4,7 +4,7 @@ use crate::backup::node_disk::NodeDisk;
 use crate::error::Error;
 use crate::format::manifest::BackupManifest;
 use crate::store::path::BackupPath;
-use shardctrler::Retention;
+use shardctrler::BackupRetention;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ pub struct RecorderOptions {
     /// From the start of one point to the start of the next.
     pub interval: Duration,
     /// Which old points stay; `None` for the rule of the folder's latest point, or else the default.
-    pub retention: Option<Retention>,
+    pub retention: Option<BackupRetention>,
     /// After how many points to stop; `None` for never.
     pub count: Option<u64>,
     /// Whether to leave out buckets, files, topics, logs and metrics.

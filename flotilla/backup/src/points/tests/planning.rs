@@ -6,7 +6,7 @@ use crate::retention::history::BackupCoverage;
 use crate::store::point_name::{PointKey, PointName};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use shardctrler::Retention;
+use shardctrler::BackupRetention;
 
 const FULL_BYTES: u64 = 1 << 40;
 
@@ -46,7 +46,7 @@ impl SimulatedFolder {
         link_points(&mut self.points);
     }
 
-    fn compact(&mut self, rule: &Retention) {
+    fn compact(&mut self, rule: &BackupRetention) {
         let plan = plan_pruning(&self.points, rule);
         plan.rewrites.iter().for_each(|rewrite| self.rewrite_point(*rewrite));
         self.points.retain(|point| !plan.removals.contains(&point.name.key));
@@ -68,7 +68,7 @@ fn compaction_costs_in_proportion_to_the_changes() {
         (4, "1h:1d", 1_440, 95, 8),
         (5, "241", 240, 302, 70),
     ] {
-        let (rule, mut random) = (rule.parse::<Retention>().unwrap(), StdRng::seed_from_u64(seed));
+        let (rule, mut random) = (rule.parse::<BackupRetention>().unwrap(), StdRng::seed_from_u64(seed));
         let mut folder = SimulatedFolder::default();
         for minute in 0..4_400_u64 {
             folder.append_point(10_000_u64 << random.random_range(0..8_u32));

@@ -23,7 +23,7 @@ struct FakeCluster {
 }
 
 impl FakeCluster {
-    fn view(&self) -> ScheduleState {
+    fn view(&self) -> BackupScheduleState {
         self.backups.as_ref().map_or_else(|| (&self.state).into(), Into::into)
     }
 
@@ -84,7 +84,7 @@ impl ScheduleNode for FakeNode {
         })
     }
 
-    fn fetch_state(&self) -> BoxFuture<'_, Option<ScheduleState>> {
+    fn fetch_state(&self) -> BoxFuture<'_, Option<BackupScheduleState>> {
         let cluster = self.1.lock().unwrap();
         Box::pin(ready(cluster.reaches_controller(self.0).then(|| cluster.view())))
     }
@@ -94,13 +94,13 @@ impl ScheduleNode for FakeNode {
         Box::pin(ready(cluster.reaches_controller(self.0) && cluster.apply(change)))
     }
 
-    fn probe<'a>(&'a self, _: &'a ScheduleState) -> BoxFuture<'a, Result<(), String>> {
+    fn probe<'a>(&'a self, _: &'a BackupScheduleState) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(ready(self.check_destination()))
     }
 
     fn run<'a>(
         &'a self,
-        state: &'a ScheduleState,
+        state: &'a BackupScheduleState,
         report: &'a watch::Sender<RecorderReport>,
     ) -> BoxFuture<'a, Result<(), String>> {
         let mut cluster = self.1.lock().unwrap();
@@ -111,7 +111,7 @@ impl ScheduleNode for FakeNode {
             if crashes {
                 return Err("crashed".to_owned());
             }
-            if state.kind == ScheduleKind::Backups {
+            if state.kind == BackupScheduleKind::Backups {
                 self.check_destination()?;
                 report.send_modify(|it| {
                     (it.points, it.new_point) = (1, Some(BackupRecord::new(self.now_ms(), "/b")))
@@ -245,8 +245,8 @@ async fn a_backup_passes_only_from_a_dead_node() {
 #[tokio::test(start_paused = true)]
 async fn a_restart_fails_the_backup() {
     let mut cluster = FakeCluster { backups: Some(BackupState::default()), ..FakeCluster::default() };
-    let schedule = ScheduleKind::Backups.default_schedule("/p".into());
-    assert!(cluster.apply(ScheduleKind::Backups.set_schedule(Some(schedule), 0)));
+    let schedule = BackupScheduleKind::Backups.default_schedule("/p".into());
+    assert!(cluster.apply(BackupScheduleKind::Backups.set_schedule(Some(schedule), 0)));
     assert!(cluster.apply(cluster.view().claim(NodeId(1), 0)));
     assert_eq!(run_for(5, cluster).await.lock().unwrap().starts, [2]);
 }

@@ -11,14 +11,14 @@ use service_host::{Failure, Host};
 
 /// See the [module](self).
 pub(super) struct ScheduleStatus {
-    backups: ScheduleStatusJson,
+    backups: BackupStatusJson,
     /// Only the controller's leader knows it, so it can fail alone.
-    points: Result<ScheduleStatusJson, String>,
+    points: Result<BackupStatusJson, String>,
 }
 
 /// The response to `GET /v1/cluster/backups` or `GET /v1/cluster/restore-points`.
 #[derive(Deserialize)]
-struct ScheduleStatusJson {
+struct BackupStatusJson {
     #[serde(alias = "last_point")]
     last_good: Option<String>,
     /// Without `last_good`, this is the schedule's age.
@@ -79,7 +79,7 @@ impl ScheduleStatus {
     }
 }
 
-impl ScheduleStatusJson {
+impl BackupStatusJson {
     fn render_status(&self, age_label: &str, unscheduled: &Markup) -> Markup {
         let mut figures =
             vec![(age_label, render_age(self.last_good.as_ref().and(self.age_ms), self.is_overdue))];
