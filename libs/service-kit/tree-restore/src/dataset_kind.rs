@@ -183,7 +183,7 @@ async fn restore_tree(restore: &DatasetRestore<'_>, run: &dyn DatasetWriter) -> 
     let tree = run.target().client.tree(&restore.destination.dataset).map_err(IntoError::into_error)?;
     let source =
         BackupSource { tree: wanted, source: &restore.source.items, destination: &restore.destination.items };
-    let mut writer = RestoreWriter::new(&tree, wanted.model, source.destination, &source);
+    let mut writer = RestoreWriter::new(&tree, wanted.model, &source);
     // A run that has lost the restore must not take the tree from its successor.
     run.check_ownership().await?;
     writer.begin(None).await.map_err(IntoError::into_error)?;

@@ -152,7 +152,7 @@ impl TreeRewind {
     /// # Errors
     /// As [`preview`](Self::preview), or if a write fails.
     pub async fn apply(&self, observer: &mut dyn RewindObserver) -> Result<RewindReport, Error> {
-        let mut writer = RestoreWriter::new(&self.tree, self.model, &self.filter, self);
+        let mut writer = RestoreWriter::new(&self.tree, self.model, self);
         let undo_revision = writer.begin(Some(self.revision)).await.map_err(|error| self.explain(error))?;
         observer.note_start(undo_revision);
         let seen =

@@ -1,13 +1,13 @@
 //! Writes differences to a serving tree, in batches of one revision each.
 //!
-//! Znodes may arrive in any order. A write brings its missing ancestors along, and a deletion those that must go too, which the tree
-//! deletes once they have no children. So the hierarchy is valid after every batch.
+//! Znodes may arrive in any order. A write brings its missing ancestors along. The tree deletes a znode only once it has no children, so
+//! a deletion repeats those of its ancestors, each with its condition. So the hierarchy is valid after every batch.
 
 use crate::item::{TreeItem, TreeModel, fetch_znode, parse_path, refusal};
 use bytes::Bytes;
 use client::tree::{Tree, TreeCommand, TreeError, TreeOutcome, TreeRefusal};
 use proto::{Code, Error, IntoError};
-use service_host::dataset::{DataFuture, ItemFilter};
+use service_host::dataset::DataFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
@@ -37,7 +37,6 @@ pub(crate) trait RestoreSource {
 pub(crate) struct RestoreWriter<'a> {
     tree: &'a Tree,
     model: TreeModel,
-    filter: &'a ItemFilter,
     source: &'a dyn RestoreSource,
     run: u64,
     renewed_at: Instant,
@@ -46,8 +45,8 @@ pub(crate) struct RestoreWriter<'a> {
     checked_parents: BTreeSet<String>,
     /// The znodes that were written ahead of their turn, for a descendant. Their conditions would now fail.
     written_ancestors: BTreeSet<String>,
-    /// The last ancestor of a deleted znode that the source has.
-    surviving_parent: String,
+    /// The znodes whose deletion was requested, each with the revision at which it was seen.
+    deleted_znodes: BTreeMap<String, Option<u64>>,
     deletions_requested: u64,
     deletions_done: u64,
     /// The znodes that were left out because an ancestor is ephemeral.
@@ -65,23 +64,17 @@ struct RestoreBatch {
 }
 
 impl<'a> RestoreWriter<'a> {
-    pub(crate) fn new(
-        tree: &'a Tree,
-        model: TreeModel,
-        filter: &'a ItemFilter,
-        source: &'a dyn RestoreSource,
-    ) -> Self {
+    pub(crate) fn new(tree: &'a Tree, model: TreeModel, source: &'a dyn RestoreSource) -> Self {
         Self {
             tree,
             model,
-            filter,
             source,
             run: RandomState::new().hash_one(tree.name()),
             renewed_at: Instant::now(),
             batch: RestoreBatch::default(),
             checked_parents: BTreeSet::new(),
             written_ancestors: BTreeSet::new(),
-            surviving_parent: String::new(),
+            deleted_znodes: BTreeMap::new(),
             deletions_requested: 0,
             deletions_done: 0,
             orphans: 0,
@@ -130,9 +123,9 @@ impl<'a> RestoreWriter<'a> {
         }
         let Some(item) = wanted.or_else(|| TreeItem::from_znode(path?, None, None)) else {
             self.deletions_requested += 1;
-            self.push_deletion(name).await?;
-            self.push_condition(name, path, seen_revision);
-            return self.delete_ancestors(path.unwrap_or("/")).await;
+            self.push_deletion(name, path, seen_revision).await?;
+            self.deleted_znodes.extend(path.map(|path| (path.to_owned(), seen_revision)));
+            return self.repeat_deletions_above(path.unwrap_or("/")).await;
         };
         if let Some(path) = path
             && !self.prepare_ancestors(path, &item).await?
@@ -198,20 +191,11 @@ impl<'a> RestoreWriter<'a> {
         Ok(true)
     }
 
-    async fn delete_ancestors(&mut self, path: &str) -> Result<(), Error> {
+    async fn repeat_deletions_above(&mut self, path: &str) -> Result<(), Error> {
         for ancestor in ancestors(path) {
             let name = ancestor.as_bytes();
-            if !self.model.selects(self.filter, name)
-                || self.batch.deletions.contains(name)
-                || self.surviving_parent == ancestor
-            {
-                break;
-            }
-            if self.source.read_wanted(name).await?.is_some() {
-                ancestor.clone_into(&mut self.surviving_parent);
-                break;
-            }
-            self.push_deletion(name).await?;
+            let Some(&seen_revision) = self.deleted_znodes.get(ancestor) else { break };
+            self.push_deletion(name, Some(ancestor), seen_revision).await?;
         }
         Ok(())
     }
@@ -227,10 +211,16 @@ impl<'a> RestoreWriter<'a> {
         Ok(())
     }
 
-    async fn push_deletion(&mut self, name: &[u8]) -> Result<(), Error> {
+    async fn push_deletion(
+        &mut self,
+        name: &[u8],
+        path: Option<&str>,
+        seen_revision: Option<u64>,
+    ) -> Result<(), Error> {
         if !self.batch.deletions.contains(name) {
             self.make_room(name.len()).await?;
             self.batch.deletions.insert(name.to_vec());
+            self.push_condition(name, path, seen_revision);
         }
         Ok(())
     }

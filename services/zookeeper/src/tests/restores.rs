@@ -7,6 +7,8 @@ use dataset_testing::{ClientView, MemoryChanges, MemoryView, RecordingWriter};
 use embedded_node::zookeeper::{auth, create, creator_only, delete, get, set};
 use service_host::RestoreGap;
 use service_host::dataset::{DatasetKind, DatasetRestore, ItemFilter, Selection};
+use tokio::runtime::Handle;
+use tokio::task::block_in_place;
 use tree_restore::{RewindAction, RewindObserver, RewindReport, TreeDatasetKind, TreeRewind};
 use zookeeper_wire::Request;
 
@@ -238,4 +240,37 @@ async fn a_large_rewind_keeps_the_hierarchy() {
     assert_eq!(session.take_events().await.len(), 1);
     rewind(&tree, report.undo_revision).await.unwrap();
     assert_eq!(tree.state().await.unwrap().keys, keys);
+}
+
+/// Calls its function at each difference.
+struct OnDifference<F>(F);
+
+impl<F: FnMut()> RewindObserver for OnDifference<F> {
+    fn note_difference(&mut self, _: RewindAction, _: &[u8]) {
+        (self.0)();
+    }
+}
+
+/// A parent goes in a later batch than its own, with its last child. A write between the two keeps it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_large_rewind_deletes_no_parent_that_a_client_has_written() {
+    let (node, mut session) = start(&[]).await;
+    let (tree, top, children) = (node.tree(), format!("/{}", "a".repeat(4_000)), 700);
+    tree.execute(&TreeCommand::SetRetention(0)).await.unwrap();
+    let empty = tree.state().await.unwrap().revision;
+    session.succeed(create(&top, "", 0)).await;
+    for _ in 0..children {
+        session.succeed(create(&format!("{top}/n"), "", SEQUENTIAL)).await;
+    }
+    let mut differences = 0;
+    let mut write_late = OnDifference(|| {
+        differences += 1;
+        if differences == children {
+            block_in_place(|| Handle::current().block_on(session.succeed(set(&top, "later", -1))));
+        }
+    });
+    let rewind = TreeRewind::open(tree.clone(), empty, b"").await.unwrap();
+    assert_eq!(rewind.apply(&mut write_late).await.unwrap_err().code, proto::Code::Contended);
+    let left = session.stat(&top).await.unwrap();
+    assert!(left.data_length == 5 && (1..children).contains(&left.num_children), "{left:?}");
 }
