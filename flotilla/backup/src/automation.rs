@@ -5,10 +5,10 @@ pub(crate) mod rules;
 pub(crate) mod schedules;
 pub(crate) mod tokens;
 
-use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT};
+use crate::cluster::connector::DEFAULT_TIMEOUT;
 use crate::cluster::connector::connect_unlimited;
-use crate::cluster::connector::{AdminCall, AdminOptions, Context};
-use crate::error::Error;
+use crate::cluster::connector::{AdminOptions, Context};
+use crate::error::{Error, Result};
 use crate::observer::Question;
 use kvserver::service::SpacesJson;
 use rules::RestoredRules;
@@ -17,7 +17,7 @@ use service_host::{AutomationPauseList, PauseReason, RESTORE_SPACE};
 use std::collections::{BTreeMap, BTreeSet};
 use tokens::{TOKENS, activate_tokens, replace_retired_tokens};
 
-/// How often a take-over asks, while further rules keep coming.
+/// How often a take-over asks, before it gives up because further rules keep coming.
 const QUESTIONS_MAX: usize = 3;
 
 /// A cluster's automations.
@@ -29,8 +29,8 @@ pub struct AutomationReport {
 }
 
 /// Reads which automations are paused.
-pub async fn list_automations(context: &Context, options: AdminOptions) -> Result<AutomationReport, Error> {
-    let paused = pauses::fetch_pauses(&AdminClient::with_options(context, options)).await?;
+pub async fn list_automations(context: &Context, options: AdminOptions) -> Result<AutomationReport> {
+    let paused = pauses::fetch_pauses(&context.with_options(options)).await?;
     let mut names = rules::automation_names();
     names.extend(paused.pauses.iter().map(|pause| pause.name.clone()));
     Ok(AutomationReport { names, paused })
@@ -47,13 +47,13 @@ pub async fn take_over_cluster(
     context: &Context,
     options: AdminOptions,
     is_dry_run: bool,
-) -> Result<TakeOverReport, Error> {
+) -> Result<TakeOverReport> {
     let (mut list, mut report) = read_waiting_rules(context, &options).await?;
     if list.pauses.is_empty() || is_dry_run {
         return Ok(report);
     }
     // A question may be open for long, and another restore may bring further rules meanwhile. So may clients, without end.
-    for _ in 0..QUESTIONS_MAX {
+    for asked in 1.. {
         context.observer.confirm(Question::TakeOver { listing: &report.describe() }).await?;
         let shown = report;
         (list, report) = read_waiting_rules(context, &options).await?;
@@ -62,6 +62,11 @@ pub async fn take_over_cluster(
         };
         if report.rules.iter().all(is_shown) {
             break;
+        }
+        if asked == QUESTIONS_MAX {
+            return Err(Error::Failed(
+                "nothing was started, because further rules keep coming: stop whatever adds them, and try again".to_owned(),
+            ));
         }
     }
     end_pauses(context, options, list, &Vec::from_iter(report.rules.keys().cloned())).await?;
@@ -73,8 +78,8 @@ pub async fn take_over_cluster(
 async fn read_waiting_rules(
     context: &Context,
     options: &AdminOptions,
-) -> Result<(AutomationPauseList, TakeOverReport), Error> {
-    let list = pauses::fetch_pauses(&AdminClient::with_options(context, options.clone())).await?;
+) -> Result<(AutomationPauseList, TakeOverReport)> {
+    let list = pauses::fetch_pauses(&context.with_options(options.clone())).await?;
     if let Some(pause) = list.pauses.iter().find(|pause| pause.reason != PauseReason::Review) {
         return Err(Error::Failed(format!(
             "the data is partial, because {}: `flotilla doctor` says how to finish that, or how to use the cluster as it is",
@@ -100,10 +105,10 @@ pub async fn end_pauses(
     options: AdminOptions,
     list: AutomationPauseList,
     names: &[String],
-) -> Result<Vec<String>, Error> {
-    let admin = &AdminClient::with_options(context, options);
+) -> Result<Vec<String>> {
+    let admin = &context.with_options(options);
     let mut ending = Vec::from_iter(list.pauses.into_iter().filter(|pause| names.contains(&pause.name)));
-    let spaces: SpacesJson = admin.fetch(AdminCall::get("/v1/spaces")).await?;
+    let spaces: SpacesJson = admin.get("/v1/spaces").await?;
     let is_restoring = spaces.spaces.iter().any(|space| space.name == RESTORE_SPACE);
     let is_unfinished =
         |reason| reason == PauseReason::GiveUp || (reason == PauseReason::Restore && is_restoring);

@@ -12,17 +12,16 @@ mod lost_groups;
 pub(crate) mod node_disk;
 pub(crate) mod pacing;
 pub(crate) mod snapshot;
+pub(crate) mod source;
 mod spool;
 #[cfg(test)]
 pub(crate) mod tests;
 
 use crate::automation::pauses::may_prune_backups;
-use crate::automation::schedules::WaitingBackupSchedules;
-use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT, fetch_cluster_id, fetch_limits};
-use crate::cluster::chunk_client::ChunkClient;
-use crate::cluster::connector::{AdminCall, Context};
+use crate::cluster::connector::Context;
+use crate::cluster::connector::DEFAULT_TIMEOUT;
 use crate::cluster::space_list::SpaceListFetcher;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::draft::PartialBackupGuard;
 use crate::format::manifest::{BackupManifest, StoredBackup};
 use crate::observer::Stage;
@@ -31,11 +30,9 @@ use crate::retention::base::{BaseBackup, locate_base};
 use crate::retention::rollback::check_not_rolled_back;
 use crate::retention::{DatedBackupsFolder, check_same_passphrase};
 use crate::store::path::BackupPath;
-use client::{Client, ClusterTopology};
-use clock::cluster_clock_offset_ms;
 use cluster_copy::ClusterCopier;
 use collection_hold::{CollectionHold, CollectionHoldPurpose};
-use files::{ChunkSource, omit_files};
+use files::ChunkSource;
 use futures_util::future::LocalBoxFuture;
 use kvserver::service::BackupStatusJson;
 use node_disk::NodeDisk;
@@ -44,9 +41,9 @@ use raftstore::{SystemClock, WallClockSource};
 use serde_json::json;
 use shardctrler::{BackupRecord, BackupRetention, BackupScheduleKind};
 use snapshot::write_snapshot;
+use source::SourceCluster;
 use std::cell::Cell;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Default timeout of one request to a replica. Other replicas drop their copies after a minute without requests.
@@ -95,16 +92,12 @@ pub enum BaseBackupChoice {
 pub fn take_backup<'a>(
     context: &'a Context,
     options: &'a BackupOptions,
-) -> LocalBoxFuture<'a, Result<BackupReport, Error>> {
+) -> LocalBoxFuture<'a, Result<BackupReport>> {
     Box::pin(write_backup(context, options))
 }
 
 /// Removes the dated backups that the `new` one displaces. Only [`Error::NewBackupDamaged`] concerns that one.
-pub async fn prune_backups(
-    context: &Context,
-    options: &BackupOptions,
-    new: &BackupReport,
-) -> Result<(), Error> {
+pub async fn prune_backups(context: &Context, options: &BackupOptions, new: &BackupReport) -> Result<()> {
     if options.keep.is_none() || !may_prune_backups(context).await? {
         return Ok(());
     }
@@ -117,31 +110,22 @@ pub async fn scrub_backups(
     context: &Context,
     options: &BackupOptions,
     new: &BackupReport,
-) -> Result<Vec<String>, Error> {
+) -> Result<Vec<String>> {
     let Some(number) = new.manifest.number() else { return Ok(Vec::new()) };
     DatedBackupsFolder::new(&options.folder, None, &*context.observer).scrub_older_backups(number).await
 }
 
-/// The record of the `new` backup, unless it lacks something.
-pub fn good_backup_record(options: &BackupOptions, new: &BackupReport) -> Option<BackupRecord> {
-    let location = options.folder.with_address(&new.folder).absolute_address();
-    (new.manifest.is_complete() && !new.manifest.lacks_signing_key())
-        .then(|| BackupRecord::new(new.manifest.taken_ms, &location))
-}
-
 /// Records the cluster's last good `backup`. One without files does not stand in for scheduled backups with files.
 pub async fn record_good_backup(context: &Context, options: &BackupOptions, backup: &BackupRecord) {
-    let admin = AdminClient::new(context, RECORD_TIMEOUT);
+    let (admin, kind) = (context.with_timeout(RECORD_TIMEOUT, None), BackupScheduleKind::Backups);
     let record = async {
         if options.without_files
-            && admin.fetch_schedule(BackupScheduleKind::Backups).await?.is_some_and(|it| !it.without_files)
+            && admin.fetch_status(kind).await?.schedule.is_some_and(|it| !it.without_files)
         {
-            return Ok(false);
+            return Ok(());
         }
         let body = json!({"taken_ms": backup.taken_ms, "location": backup.location});
-        admin
-            .send_if_supported(&AdminCall::post(BackupStatusJson::path(BackupScheduleKind::Backups), body))
-            .await
+        admin.post_if_supported(BackupStatusJson::path(kind), body).await
     };
     if let Err(why) = record.await {
         context
@@ -150,46 +134,7 @@ pub async fn record_good_backup(context: &Context, options: &BackupOptions, back
     }
 }
 
-/// The cluster that a backup copies.
-pub(crate) struct SourceCluster {
-    pub(crate) client: Client,
-    pub(crate) cluster: ClusterTopology,
-    pub(crate) cluster_id: Option<String>,
-    rate_limits: kvserver::service::RateLimitsJson,
-    schedules: Option<WaitingBackupSchedules>,
-    /// What to add to this machine's clock to get the nodes' time of day.
-    pub(crate) clock_offset_ms: i64,
-}
-
-impl SourceCluster {
-    /// The fields of a manifest that name the cluster and its settings.
-    pub(crate) fn describe_cluster(&self) -> BackupManifest {
-        BackupManifest {
-            cluster: self.cluster.name.clone(),
-            rate_limits: self.rate_limits.clone(),
-            schedules: self.schedules.clone(),
-            cluster_id: self.cluster_id.clone(),
-            shards: self.cluster.shards,
-            ..BackupManifest::default()
-        }
-    }
-
-    pub(crate) async fn connect_to_source(
-        context: &Context,
-        timeout: Option<Duration>,
-    ) -> Result<Self, Error> {
-        let client = context.connector.connect(timeout.unwrap_or(DEFAULT_TIMEOUT)).await?;
-        let cluster = client.cluster().await?;
-        let clock_offset_ms = cluster_clock_offset_ms(&client, &cluster.nodes, &*context.observer).await?;
-        let cluster_id = fetch_cluster_id(context).await?;
-        let rate_limits = fetch_limits(context).await?;
-        let schedules =
-            WaitingBackupSchedules::fetch(&AdminClient::new(context, DEFAULT_TIMEOUT)).await?.into_nonempty();
-        Ok(Self { client, cluster, cluster_id, rate_limits, schedules, clock_offset_ms })
-    }
-}
-
-async fn write_backup(context: &Context, options: &BackupOptions) -> Result<BackupReport, Error> {
+async fn write_backup(context: &Context, options: &BackupOptions) -> Result<BackupReport> {
     let (folder, is_since_last) = (&options.folder, options.since == Some(BaseBackupChoice::Latest));
     if is_since_last && !options.dated {
         return Err(Error::Invalid("--since last is for --dated; ./last is a folder of that name".into()));
@@ -203,18 +148,23 @@ async fn write_backup(context: &Context, options: &BackupOptions) -> Result<Back
     };
     // Before contacting the cluster, so that an existing folder is reported at once.
     let undated = (!options.dated).then(|| PartialBackupGuard::new(folder)).transpose()?;
-    let source = SourceCluster::connect_to_source(context, options.timeout).await?;
+    let source = SourceCluster::connect(
+        context,
+        options.timeout.unwrap_or(DEFAULT_TIMEOUT),
+        options.without_files,
+        options.needs_all_chunks,
+    )
+    .await?;
     let (draft, timeline, base) = match undated {
         Some(draft) => (draft, None, named),
         None => {
             let now_ms = SystemClock.now_ms().saturating_add_signed(source.clock_offset_ms);
             let shelf = DatedBackupsFolder::new(folder, options.keep.clone(), &*context.observer);
             let place = shelf.new_backup_path(now_ms)?;
-            shelf.remove_abandoned_uploads()?;
             let timeline = shelf.list_in_order()?;
             check_same_passphrase(&timeline)?;
             let base = if is_since_last {
-                shelf.choose_base(&timeline, source.cluster_id.as_deref(), now_ms)
+                shelf.choose_base(&timeline, source.known.cluster_id.as_deref(), now_ms)
             } else {
                 named
             };
@@ -222,25 +172,11 @@ async fn write_backup(context: &Context, options: &BackupOptions) -> Result<Back
         }
     };
     let place = draft.final_path().clone();
-    let (client, chunks) = (source.client.clone(), ChunkClient::new(&source.client, context).await?);
-    let chunks = Arc::new(chunks.skipping_unavailable(!options.needs_all_chunks));
     let node_data = options.node_disk.data_on_disk_of(&draft);
-    let writing =
-        Box::pin(write_backup_contents(context, options, (source, chunks.as_ref()), draft, timeline, base));
+    let writing = Box::pin(write_backup_contents(context, options, &source, draft, timeline, base));
     let writing = options.node_disk.run_while_room(node_data, writing);
-    let manifest = match options.without_files {
-        true => writing.await?,
-        false => {
-            CollectionHold::run_while_held(
-                client,
-                chunks.clone(),
-                CollectionHoldPurpose::Backup { allows_partial: options.allow_partial },
-                context.observer.clone(),
-                writing,
-            )
-            .await?
-        }
-    };
+    let purpose = CollectionHoldPurpose::Backup { allows_partial: options.allow_partial };
+    let manifest = CollectionHold::run_while_held(&source, purpose, context, writing).await?;
     Ok(BackupReport { folder: place.address, manifest })
 }
 
@@ -248,17 +184,13 @@ async fn write_backup(context: &Context, options: &BackupOptions) -> Result<Back
 async fn write_backup_contents(
     context: &Context,
     options: &BackupOptions,
-    (source, chunk_client): (SourceCluster, &ChunkClient),
+    source @ SourceCluster { client, chunks, known, .. }: &SourceCluster,
     draft: PartialBackupGuard,
     timeline: Option<(DatedBackupsFolder<'_>, Vec<StoredBackup>)>,
     base: Option<BaseBackup>,
-) -> Result<BackupManifest, Error> {
-    let known = source.describe_cluster();
-    let SourceCluster { client, cluster, clock_offset_ms, .. } = source;
+) -> Result<BackupManifest> {
     let base = match base {
-        Some(base) => {
-            base.into_usable_base(cluster.shards, !options.without_files, &*context.observer).await?
-        }
+        Some(base) => base.into_usable_base(known.shards, !options.without_files, &*context.observer).await?,
         None => None,
     };
     let folder = draft.temporary_folder();
@@ -266,34 +198,27 @@ async fn write_backup_contents(
     let copying = ClusterCopier {
         client: &client.with_deadline(options.timeout.unwrap_or(REQUEST_TIMEOUT))?,
         spaces: SpaceListFetcher::new(context),
-        shards: cluster.shards,
+        source,
         folder,
         allows_partial: options.allow_partial,
         tree_timeout: options.tree_timeout,
         is_continuous: false,
         longest_pause: Cell::default(),
         progress: &*progress,
-        observer: &*context.observer,
     };
-    let mut pace = BackupPacer::new(&client, options.rate);
-    let mut copied = copying.take_cluster_snapshot(&mut pace).await?;
-    copied.moment.taken_ms = copied.moment.taken_ms.saturating_add_signed(clock_offset_ms);
-    if options.without_files {
-        omit_files(&mut copied.moment);
-    }
+    let mut pace = BackupPacer::new(client, options.rate);
+    let copied = copying.take_cluster_snapshot(&mut pace).await?;
     drop(progress);
     let known = BackupManifest {
         highest_revision: copied.highest_revision(),
         shard_revisions: copied.shard_revisions(),
-        without_files: Some(options.without_files),
         position: timeline
             .as_ref()
             .map(|(shelf, earlier)| shelf.next_position(earlier, copied.moment.taken_ms)),
-        ..known
+        ..known.clone()
     };
     if let Some((_, earlier)) = &timeline {
         check_not_rolled_back(&known, earlier.iter().rev())?;
     }
-    write_snapshot((copied, ChunkSource::Cluster(chunk_client)), known, draft, base, pace, &*context.observer)
-        .await
+    write_snapshot((copied, ChunkSource::Cluster(chunks)), known, draft, base, pace, &*context.observer).await
 }

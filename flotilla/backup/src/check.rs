@@ -1,11 +1,14 @@
 //! Verifies backups: the checksums of their files, and that their contents would restore.
 
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::inventory::BackupInventory;
 use crate::format::manifest::{BackupManifest, StoredBackup, merge_chain};
 use crate::format::stored_files::StoredFiles;
 use crate::observer::{Observer, Stage};
 use crate::store::path::BackupPath;
+
+/// How many files are verified at once. Few, because that also runs beside a node.
+const PARALLEL_FILES: usize = 2;
 
 /// A backup that restores.
 #[derive(Debug)]
@@ -24,14 +27,15 @@ pub(crate) async fn verify_backups(
     backups: &[StoredBackup],
     with_packs: bool,
     observer: &dyn Observer,
-) -> Result<(), Error> {
+) -> Result<()> {
     let total = backups.iter().map(|backup| backup.bytes_to_verify(with_packs)).sum();
     let progress = observer.begin_stage(Stage::VerifyBytes(total));
     let (mut damaged, mut intact) = (Vec::new(), None);
     for backup in backups {
         let damaged_before = damaged.len();
-        for damage in backup.verify_files(with_packs, |bytes| progress.advance(bytes))? {
-            damaged.extend(damage);
+        let verdicts = backup.verify_files(with_packs, PARALLEL_FILES, |bytes| progress.advance(bytes));
+        for verdict in verdicts.map_err(Error::from_error)? {
+            damaged.extend(verdict.err().map(|problem| problem.to_string()));
             tokio::task::yield_now().await;
         }
         // Each backup needs all that follow it.
@@ -51,8 +55,8 @@ pub(crate) async fn verify_backups(
 }
 
 /// Verifies the backup in `folder`, and those that it builds on.
-pub async fn check_backup(folder: &BackupPath, observer: &dyn Observer) -> Result<BackupCheckReport, Error> {
-    let chain = StoredBackup::open_backup(folder)?.lock_with_ancestors()?;
+pub async fn check_backup(folder: &BackupPath, observer: &dyn Observer) -> Result<BackupCheckReport> {
+    let chain = StoredBackup::open_chain(folder)?;
     verify_backups(&chain, chain[0].manifest.needs_packs(), observer).await?;
     let (manifest, mut keys) = (&chain[0].manifest, 0_u64);
     let progress = observer.begin_stage(Stage::ReadKeys(manifest.keys));

@@ -7,6 +7,9 @@ use proto::{Code, ErrorClass};
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
+/// A result with this crate's error, unless it names another.
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
 /// Why an operation failed. The message says what state remains, and what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

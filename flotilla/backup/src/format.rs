@@ -4,6 +4,7 @@ pub(crate) mod checksums;
 pub(crate) mod damage;
 pub(crate) mod draft;
 pub(crate) mod excerpt;
+pub(crate) mod file_series;
 mod gzip;
 pub(crate) mod inventory;
 pub(crate) mod manifest;

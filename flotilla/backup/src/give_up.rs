@@ -16,9 +16,8 @@ mod upload;
 
 use crate::automation::pauses::PauseClient;
 use crate::automation::tokens::TOKENS;
-use crate::cluster::admin::AdminClient;
-use crate::cluster::connector::{AdminCall, AdminOptions, Context};
-use crate::error::Error;
+use crate::cluster::connector::{AdminOptions, Context};
+use crate::error::{Error, Result};
 use crate::lost_shards::repair_lost_shards;
 use crate::observer::{Observer, Question};
 use crate::store::path::BackupPath;
@@ -75,7 +74,7 @@ pub struct RepairedGroups {
 
 impl RepairedGroups {
     /// Has the controller record that the next group is finished, and returns it; `None` after the last.
-    pub async fn finish_next(&mut self) -> Result<Option<GivenUpGroupJson>, Error> {
+    pub async fn finish_next(&mut self) -> Result<Option<GivenUpGroupJson>> {
         let Some((_, uploader)) = self.pending.front() else { return Ok(None) };
         uploader.send(RecreationStep::Finish).await.map_err(|why| with_resume_advice(why, &self.names))?;
         Ok(self.pending.pop_front().map(|(group, _)| group))
@@ -89,17 +88,17 @@ impl RepairedGroups {
 pub fn give_up_groups<'a>(
     context: &'a Context,
     options: &'a GiveUpOptions,
-    locate_backup: &'a dyn Fn() -> Result<Option<BackupPath>, Error>,
-) -> LocalBoxFuture<'a, Result<RepairedGroups, Error>> {
+    locate_backup: &'a dyn Fn() -> Result<Option<BackupPath>>,
+) -> LocalBoxFuture<'a, Result<RepairedGroups>> {
     Box::pin(replace_groups(context, options, locate_backup))
 }
 
 async fn replace_groups(
     context: &Context,
     options: &GiveUpOptions,
-    locate_backup: &dyn Fn() -> Result<Option<BackupPath>, Error>,
-) -> Result<RepairedGroups, Error> {
-    let admin = &AdminClient::with_options(context, options.admin.clone());
+    locate_backup: &dyn Fn() -> Result<Option<BackupPath>>,
+) -> Result<RepairedGroups> {
+    let admin = &context.with_options(options.admin.clone());
     let reader = &admin.without_expected_epoch();
     let (earlier, map) = (list_given_up(reader).await?, reader.fetch_map().await?);
     let client = context.connector.connect(REQUEST_TIMEOUT).await?;
@@ -178,13 +177,8 @@ fn with_resume_advice(why: Error, names: &str) -> Error {
     why.into_unfinished("", &format!("; {names} is given up: run the same command to resume"))
 }
 
-async fn list_given_up(admin: &AdminClient) -> Result<Vec<GivenUpGroupJson>, Error> {
-    let all: GivenUpGroupsJson = admin.fetch(AdminCall::get(GIVEN_UP_PATH)).await?;
-    Ok(all.groups)
-}
-
-async fn find_given_up(admin: &AdminClient, group: GroupId) -> Result<Option<GivenUpGroupJson>, Error> {
-    Ok(list_given_up(admin).await?.into_iter().find(|given_up| given_up.id == group.0))
+async fn list_given_up(admin: &Context) -> Result<Vec<GivenUpGroupJson>> {
+    Ok(admin.get::<GivenUpGroupsJson>(GIVEN_UP_PATH).await?.groups)
 }
 
 /// The shards of those of the `wanted` groups that no `earlier` command has finished with.
@@ -193,7 +187,7 @@ async fn find_lost_shards(
     wanted: &[u64],
     earlier: &[GivenUpGroupJson],
     map: &ControllerMapJson,
-) -> Result<BTreeMap<GroupId, LostShards>, Error> {
+) -> Result<BTreeMap<GroupId, LostShards>> {
     let (wanted, mut groups) = (wanted.iter().copied().map(GroupId).collect_set(), BTreeMap::new());
     for &group in &wanted {
         let earlier = earlier.iter().find(|given_up| given_up.id == group.0);
@@ -219,7 +213,7 @@ fn join_groups(groups: impl Iterator<Item = GroupId>) -> String {
     Vec::from_iter(groups.map(|group| group.to_string())).join(" ")
 }
 
-fn shards_of(map: &ControllerMapJson, group: GroupId) -> Result<ShardSet, Error> {
+fn shards_of(map: &ControllerMapJson, group: GroupId) -> Result<ShardSet> {
     if map.groups.iter().all(|known| known.id != group.0) {
         return Err(Error::Failed(format!("the cluster has no such data group: {group}")));
     }
@@ -229,10 +223,10 @@ fn shards_of(map: &ControllerMapJson, group: GroupId) -> Result<ShardSet, Error>
 
 /// If a shard was moving between two lost groups, the controller refuses one of them until the other is given up.
 async fn take_all_off_the_map(
-    admin: &AdminClient,
+    admin: &Context,
     mut groups: VecDeque<GroupId>,
     earlier: &[GivenUpGroupJson],
-) -> Result<Vec<GivenUpGroupJson>, Error> {
+) -> Result<Vec<GivenUpGroupJson>> {
     let mut given_up = Vec::from_iter(earlier.iter().filter(|it| groups.contains(&GroupId(it.id))).cloned());
     groups.retain(|group| given_up.iter().all(|it| it.id != group.0));
     let (unconditional, mut sender, mut refusals) = (&admin.without_expected_epoch(), admin, 0);
@@ -248,7 +242,7 @@ async fn take_all_off_the_map(
             }
             Err(failure) => {
                 for GivenUpGroupJson { id, .. } in given_up {
-                    admin.context.observer.warn(&format!(
+                    admin.observer.warn(&format!(
                         "g{id} is given up, and `flotilla group give-up g{id}` must finish that"
                     ));
                 }
@@ -260,13 +254,12 @@ async fn take_all_off_the_map(
 }
 
 /// Repeats the request while it only cancels moves. The expected epoch applies to the first.
-async fn take_off_the_map(admin: &AdminClient, group: GroupId) -> Result<GivenUpGroupJson, Error> {
-    let (request, until) =
-        (AdminCall::put(format!("{GIVEN_UP_PATH}/{}", group.0), json!({})), Instant::now() + MOVES_TIMEOUT);
+async fn take_off_the_map(admin: &Context, group: GroupId) -> Result<GivenUpGroupJson> {
+    let until = Instant::now() + MOVES_TIMEOUT;
     let (unconditional, mut sender) = (&admin.without_expected_epoch(), admin);
     while Instant::now() < until {
-        sender.send(&request).await?;
-        if let Some(given_up) = find_given_up(unconditional, group).await? {
+        sender.put(&format!("{GIVEN_UP_PATH}/{}", group.0), json!({})).await?;
+        if let Some(given_up) = list_given_up(unconditional).await?.into_iter().find(|it| it.id == group.0) {
             return Ok(given_up);
         }
         sender = unconditional;
@@ -284,7 +277,7 @@ async fn recreate(
     shard_count: u32,
     (source, tree_revisions): (&ShardSource, Option<&[(String, u64)]>),
     observer: &dyn Observer,
-) -> Result<ShardUploader, Error> {
+) -> Result<ShardUploader> {
     let mut uploader = ShardUploader::begin(client, GroupId(group.id), shard_count).await?;
     let waiting = uploader.waiting().clone();
     if waiting.shards != group.shard_set() {
@@ -301,21 +294,21 @@ async fn recreate(
 
 async fn repair(
     client: &Client,
-    (admin, pauses): (&AdminClient, &PauseClient),
+    (admin, pauses): (&Context, &PauseClient),
     lost: &LostShards,
     source: &ShardSource,
-) -> Result<(), Error> {
+) -> Result<()> {
     if lost.contain(TOKENS.prefix) {
-        automations::report_tokens(client, pauses, &*admin.context.observer).await?;
+        automations::report_tokens(client, pauses, &*admin.observer).await?;
     }
     repair_kinds(client, admin, lost).await?;
-    blobs::restore_chunks(client, &admin.context, source).await
+    blobs::restore_chunks(client, admin, source).await
 }
 
 /// If several groups are lost, the first repair that can read all shards must not take any of them for a survivor.
-async fn repair_kinds(client: &Client, admin: &AdminClient, own: &LostShards) -> Result<(), Error> {
+async fn repair_kinds(client: &Client, admin: &Context, own: &LostShards) -> Result<()> {
     let unfinished = list_given_up(admin).await?.into_iter().filter(|given_up| !given_up.finished);
     let shards = unfinished.flat_map(|given_up| given_up.shards).map(ShardId).chain(own.shards.iter());
     let lost = &LostShards::new(shards.collect(), own.shard_count);
-    repair_lost_shards(client, lost, &*admin.context.observer).await
+    repair_lost_shards(client, lost, &*admin.observer).await
 }

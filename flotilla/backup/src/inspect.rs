@@ -3,24 +3,23 @@
 use crate::datasets::backup_view::BackupView;
 use crate::datasets::compare::{CompareOptions, Comparison, ItemCount, compare_datasets};
 use crate::datasets::expansion::{DatasetPair, find_datasets, require_items};
-use crate::datasets::kinds::dataset_kinds;
 use crate::datasets::selector::SelectorSet;
 use crate::datasets::space_kind::SpaceKind;
 use crate::datasets::space_roles::{SpaceRole, SpaceRoles};
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::observer::{Observer, Stage};
 use futures_util::TryStreamExt;
 use service_host::dataset::{DataView, Item, ItemClass};
 
 /// The selected datasets, in order. It refuses an empty selection.
-pub async fn list_datasets(view: &BackupView, selectors: &SelectorSet) -> Result<Vec<DatasetPair>, Error> {
+pub async fn list_datasets(view: &BackupView, selectors: &SelectorSet) -> Result<Vec<DatasetPair>> {
     require_items(selectors, &[view]).await?;
     find_datasets(selectors, &[view]).await
 }
 
 /// All datasets with their sizes, in order, except the empty spaces of services.
-pub async fn summarize_datasets(view: &BackupView) -> Result<Vec<(DatasetPair, ItemCount)>, Error> {
-    let (roles, mut listed) = (SpaceRoles::new(dataset_kinds()), Vec::new());
+pub async fn summarize_datasets(view: &BackupView) -> Result<Vec<(DatasetPair, ItemCount)>> {
+    let (roles, mut listed) = (SpaceRoles::all(), Vec::new());
     for dataset in list_datasets(view, &SelectorSet::default()).await? {
         let count = count_contents(view, &dataset).await?;
         let (kind, name) = (dataset.kind.name(), dataset.source.dataset.as_str());
@@ -35,7 +34,7 @@ pub async fn summarize_datasets(view: &BackupView) -> Result<Vec<(DatasetPair, I
 }
 
 /// Counts a dataset's items, without its metadata.
-async fn count_contents(view: &BackupView, dataset: &DatasetPair) -> Result<ItemCount, Error> {
+async fn count_contents(view: &BackupView, dataset: &DatasetPair) -> Result<ItemCount> {
     let (mut items, mut count) = (dataset.kind.list_items(view, &dataset.source), ItemCount::default());
     while let Some(item) = items.try_next().await? {
         if item.class == ItemClass::Contents {
@@ -46,7 +45,7 @@ async fn count_contents(view: &BackupView, dataset: &DatasetPair) -> Result<Item
 }
 
 /// The item that a selection of one key or file names.
-pub async fn find_item(view: &BackupView, selectors: &SelectorSet) -> Result<(DatasetPair, Item), Error> {
+pub async fn find_item(view: &BackupView, selectors: &SelectorSet) -> Result<(DatasetPair, Item)> {
     let missing = || Error::Missing(format!("the backup has nothing for {selectors}"));
     let dataset = list_datasets(view, selectors).await?.pop().ok_or_else(missing)?;
     let item = dataset.kind.list_items(view, &dataset.source).try_next().await?.ok_or_else(missing)?;
@@ -59,7 +58,7 @@ pub async fn compare_backups(
     to: &BackupView,
     selectors: &SelectorSet,
     observer: &dyn Observer,
-) -> Result<Comparison, Error> {
+) -> Result<Comparison> {
     let views: [&dyn DataView; 2] = [from, to];
     require_items(selectors, &views).await?;
     let options = CompareOptions { deletes: true, ..CompareOptions::default() };

@@ -3,7 +3,7 @@
 //! *Bulk* spaces are those that name blobs, the space of the blobs' records, and those attached to either. They are useless
 //! without each other and without the chunks. The commands call all bulk data files.
 
-use crate::error::Error;
+use crate::error::{Error, Result};
 use common::btree::CollectBTree;
 use kvserver::service::SpaceJson;
 use service_catalog::{all_data_kinds, all_services};
@@ -42,7 +42,7 @@ static MERGED: LazyLock<BTreeSet<&str>> = LazyLock::new(|| {
 });
 
 /// Refuses the spaces of services that are not built in: a restore would lack their plans.
-pub(crate) fn check_features(spaces: &[SpaceJson]) -> Result<(), Error> {
+pub(crate) fn check_features(spaces: &[SpaceJson]) -> Result<()> {
     spaces.iter().try_for_each(|SpaceJson { name, .. }| match service_catalog::missing_feature(name) {
         Some(feature) => Err(Error::Failed(format!(
             "the space {name} needs a flotilla that is built with the feature {feature}"

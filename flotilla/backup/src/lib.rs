@@ -42,8 +42,7 @@ mod store;
 pub use automation::{AutomationReport, TakeOverReport, end_pauses, list_automations, take_over_cluster};
 pub use backup::node_disk::{NodeDisk, node_free_bytes_min};
 pub use backup::{
-    BackupOptions, BaseBackupChoice, good_backup_record, prune_backups, record_good_backup, scrub_backups,
-    take_backup,
+    BackupOptions, BaseBackupChoice, prune_backups, record_good_backup, scrub_backups, take_backup,
 };
 pub use check::{BackupCheckReport, check_backup};
 pub use cluster::connector::{AdminCall, AdminOptions, AdminReply, Connector, Context};
@@ -52,7 +51,7 @@ pub use datasets::compare::{ChangeCounts, Comparison, DatasetChanges, ItemCount}
 pub use datasets::expansion::DatasetPair;
 pub use datasets::selector::{Selector, SelectorSet};
 pub use datasets::sorted_items::SortedItems;
-pub use error::Error;
+pub use error::{Error, Result};
 pub use format::damage::BackupDamage;
 pub use format::manifest::{BackupManifest, BaseBackupRef};
 pub use give_up::{GIVEN_UP_PATH, GiveUpOptions, RepairedGroups, give_up_groups};
@@ -66,7 +65,7 @@ pub use points::lookup::{FoundBackup, ListedPoint, find_backup_at, find_backup_b
 pub use points::recorder::options::{RecordedPoint, RecorderEvent, RecorderOptions};
 pub use points::recorder::record_points;
 pub use points::supervision::{
-    fetch_point_folder, find_recording_folder, good_point_record, probe_recorder, report_point_attempt,
+    fetch_point_folder, find_recording_folder, probe_recorder, report_point_attempt,
     warn_of_missing_recovery_key,
 };
 pub use points::time::{PointTime, format_point_time, parse_point_time};
@@ -74,7 +73,7 @@ pub use recovery::Recovery;
 pub use report::BackupReport;
 pub use restore::{
     LoadedData, REVISIONS_ABOVE_MAX, Restore, RestoreOptions, RestorePreviewReport, RestoreReport,
-    fetch_scheduled_destination, preview_restore, restore_only_signing_key,
+    preview_restore, restore_only_signing_key,
 };
 pub use retention::removal::delete_backup;
 pub use store::address::{bucket_name, resolve_address};

@@ -1,6 +1,6 @@
 //! The repair that follows both `flotilla group give-up` and the restore of a partial backup.
 
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::observer::Observer;
 use client::Client;
 use raftstore::mutation::{Mutation, is_on};
@@ -12,7 +12,7 @@ pub(crate) async fn repair_lost_shards(
     client: &Client,
     lost: &LostShards,
     observer: &dyn Observer,
-) -> Result<(), Error> {
+) -> Result<()> {
     let kinds = all_data_kinds();
     // First, because a lost partition takes records again once it is repaired.
     if !is_on(Mutation::KeepOffsetsBeyondEnd) {

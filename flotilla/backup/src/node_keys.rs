@@ -1,7 +1,7 @@
 //! Keys that nodes write about themselves: task ownership and gossip addresses in the services' spaces, node tokens, and
 //! the placement of chunks. Even a new cluster has them, and they are wrong in any other cluster.
 
-use crate::error::Error;
+use crate::error::{Error, Result};
 use client::{Client, Range};
 use proto::Consistency;
 use service_host::{CLOCK_SPACE, chunks};
@@ -48,7 +48,7 @@ impl NodeKeyFilter {
     ///
     /// # Errors
     /// If the scan fails.
-    pub(crate) async fn has_only_node_keys(&self, client: &Client, space: &str) -> Result<bool, Error> {
+    pub(crate) async fn has_only_node_keys(&self, client: &Client, space: &str) -> Result<bool> {
         let range = Range { page_records: NODE_KEYS_MAX, ..Range::default() };
         let client = client.space(space).with_consistency(Consistency::Linearizable);
         let page = client.scan(range).next_page().await;

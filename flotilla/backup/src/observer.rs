@@ -1,6 +1,6 @@
 //! What an operation reports while it runs, and what it asks before it gives up data.
 
-use crate::error::Error;
+use crate::error::Result;
 use futures_util::future::LocalBoxFuture;
 use kvserver::offline::StoppedCluster;
 
@@ -16,11 +16,11 @@ pub trait Observer: Send + Sync {
     fn note(&self, lines: &str);
 
     /// Decides whether the operation continues. An error ends it before it has changed anything.
-    fn confirm<'a>(&'a self, question: Question<'a>) -> LocalBoxFuture<'a, Result<(), Error>>;
+    fn confirm<'a>(&'a self, question: Question<'a>) -> LocalBoxFuture<'a, Result<()>>;
 }
 
 /// The progress of one [`Stage`], in that stage's unit.
-pub trait Progress {
+pub trait Progress: Sync {
     /// This much more is done.
     fn advance(&self, amount: u64);
 
@@ -99,7 +99,7 @@ impl Observer for Silent {
 
     fn note(&self, _: &str) {}
 
-    fn confirm<'a>(&'a self, _: Question<'a>) -> LocalBoxFuture<'a, Result<(), Error>> {
+    fn confirm<'a>(&'a self, _: Question<'a>) -> LocalBoxFuture<'a, Result<()>> {
         Box::pin(async { Ok(()) })
     }
 }

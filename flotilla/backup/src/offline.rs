@@ -1,6 +1,6 @@
 //! Opens the data directories of stopped nodes through a scratch copy, and keeps all output away from them.
 
-use crate::error::Error;
+use crate::error::{Error, Result};
 use kvserver::offline::{StoppedCluster, ValueVerificationMode};
 use proto::{GroupId, SpaceId};
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ pub struct OfflineOptions<'a> {
 }
 
 /// Returns the scratch copy, and what the directories hold. The copy is removed on drop, and must outlive the cluster.
-pub async fn open_stopped_cluster(options: OfflineOptions<'_>) -> Result<(TempDir, StoppedCluster), Error> {
+pub async fn open_stopped_cluster(options: OfflineOptions<'_>) -> Result<(TempDir, StoppedCluster)> {
     let OfflineOptions { directories, scratch: parent, space_names, group, values } = options;
     check_outside(parent, directories)?;
     let scratch = tempfile::Builder::new().prefix(".flotilla-scratch.").suffix(".partial").tempdir_in(parent);
@@ -31,7 +31,7 @@ pub async fn open_stopped_cluster(options: OfflineOptions<'_>) -> Result<(TempDi
 }
 
 /// Refuses a `folder` for output that is within one of the data `directories`.
-pub(crate) fn check_outside(folder: &Path, directories: &[PathBuf]) -> Result<(), Error> {
+pub(crate) fn check_outside(folder: &Path, directories: &[PathBuf]) -> Result<()> {
     let resolved = folder.canonicalize().map_err(|error| Error::on_path("write in", folder, error))?;
     match directories
         .iter()

@@ -6,7 +6,7 @@ use crate::backup::files::ChunkSource;
 use crate::backup::group::PartialGroupSnapshot;
 use crate::backup::pacing::BackupPacer;
 use crate::backup::snapshot::write_snapshot;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::draft::PartialBackupGuard;
 use crate::format::manifest::BackupManifest;
 use crate::kinds::find_space_id;
@@ -39,11 +39,7 @@ pub struct Recovery {
 impl Recovery {
     /// Claims `folder`, so that a wrong one is refused before the `directories` are read. A missing `key_file` will be created,
     /// so it must be outside them too.
-    pub fn begin(
-        folder: &BackupPath,
-        key_file: Option<&Path>,
-        directories: &[PathBuf],
-    ) -> Result<Self, Error> {
+    pub fn begin(folder: &BackupPath, key_file: Option<&Path>, directories: &[PathBuf]) -> Result<Self> {
         check_outside(&folder.parent().scratch_folder(), directories)?;
         if let Some(file) = key_file.filter(|file| !file.exists()) {
             check_outside(parent_folder(file), directories)?;
@@ -64,9 +60,9 @@ impl Recovery {
     pub fn write_backup<'a>(
         self,
         cluster: &'a mut StoppedCluster,
-        load_key: &'a dyn Fn() -> Result<Option<RecoveryKey>, Error>,
+        load_key: &'a dyn Fn() -> Result<Option<RecoveryKey>>,
         observer: &'a dyn Observer,
-    ) -> LocalBoxFuture<'a, Result<BackupReport, Error>> {
+    ) -> LocalBoxFuture<'a, Result<BackupReport>> {
         Box::pin(write_backup(self, cluster, load_key, observer))
     }
 }
@@ -74,9 +70,9 @@ impl Recovery {
 async fn write_backup(
     Recovery { draft, directories }: Recovery,
     cluster: &mut StoppedCluster,
-    load_key: &dyn Fn() -> Result<Option<RecoveryKey>, Error>,
+    load_key: &dyn Fn() -> Result<Option<RecoveryKey>>,
     observer: &dyn Observer,
-) -> Result<BackupReport, Error> {
+) -> Result<BackupReport> {
     if cluster.shards.iter().all(Option::is_none) {
         return Err(Error::NoWholeShard);
     }
@@ -128,7 +124,7 @@ async fn write_backup(
 }
 
 /// Spools the groups to `folder`, one at a time. The snapshot is dated when the cluster stopped, so that the time since ages nothing.
-async fn take_snapshot(cluster: &StoppedCluster, folder: &Path) -> Result<ClusterSnapshot, Error> {
+async fn take_snapshot(cluster: &StoppedCluster, folder: &Path) -> Result<ClusterSnapshot> {
     let (listed, ids) = (cluster.spaces(), Vec::from_iter(cluster.groups.keys().copied()));
     let clock_space = find_space_id(&listed, CLOCK_SPACE).map(SpaceId);
     let (mut groups, mut clock, mut leases) = (Vec::new(), None, BTreeMap::new());
@@ -151,7 +147,7 @@ async fn take_snapshot(cluster: &StoppedCluster, folder: &Path) -> Result<Cluste
     })
 }
 
-async fn spool_group(group: &RecoveredGroup, folder: &Path) -> Result<PartialGroupSnapshot, Error> {
+async fn spool_group(group: &RecoveredGroup, folder: &Path) -> Result<PartialGroupSnapshot> {
     let mut snapshot = PartialGroupSnapshot::new(folder)?;
     loop {
         let piece = group.next_backup_chunk(PIECE_BYTES)?;

@@ -12,7 +12,7 @@
 //! A load cannot tell a client's key from one that an earlier run has written. So its destination, a space or the whole cluster, is
 //! closed to clients before the last check that it is empty, and until it is complete.
 
-mod admin_fence;
+mod active;
 mod blob_copy;
 mod checkpoint;
 mod clock;
@@ -20,7 +20,6 @@ mod contents;
 mod files;
 mod load;
 mod options;
-mod origin;
 mod parts;
 mod plan;
 mod point;
@@ -37,16 +36,15 @@ mod stages;
 mod tree_loads;
 
 pub use options::{LoadedData, RestoreOptions, RestorePreviewReport, RestoreReport};
-pub use point::fetch_scheduled_destination;
 pub use revisions::REVISIONS_ABOVE_MAX;
 
 use crate::automation::pauses::PauseClient;
 use crate::check::verify_backups;
 use crate::cluster::connector::Context;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::manifest::StoredBackup;
 use crate::kinds::find_space_id;
-use admin_fence::ActiveRestore;
+use active::ActiveRestore;
 use checkpoint::{RestoreCounter, RestoreIntent, StoredRestore, read_checkpoint};
 use contents::RestoreContents;
 use futures_util::TryFutureExt;
@@ -75,7 +73,7 @@ impl Restore {
         &'a mut self,
         context: &'a Context,
         options: &'a RestoreOptions,
-    ) -> LocalBoxFuture<'a, Result<RestoreReport, Error>> {
+    ) -> LocalBoxFuture<'a, Result<RestoreReport>> {
         let writing = async move {
             let mut plan = Box::pin(PlannedRestore::compute(context, options)).await?;
             plan.show().await?;
@@ -101,7 +99,7 @@ impl Restore {
     }
 
     /// Removes the checkpoint, after `write_data` has succeeded. From then on another run is refused, because the cluster holds keys.
-    pub async fn finish(&self) -> Result<(), Error> {
+    pub async fn finish(&self) -> Result<()> {
         let Some(active) = &self.active else { return Ok(()) };
         spaces::remove_restore_space(active).await
     }
@@ -119,7 +117,7 @@ async fn apply(
     plan: PlannedRestore<'_>,
     active: &ActiveRestore,
     stored: StoredRestore,
-) -> Result<RestoreReport, Error> {
+) -> Result<RestoreReport> {
     let options = plan.options;
     let StoredRestore { mut progress, intent, .. } = stored;
     let pauses = PauseClient::connect(&active.fenced, PauseReason::Restore, false).await?;
@@ -157,7 +155,7 @@ async fn apply(
 pub fn preview_restore<'a>(
     context: &'a Context,
     options: &'a RestoreOptions,
-) -> LocalBoxFuture<'a, Result<RestorePreviewReport, Error>> {
+) -> LocalBoxFuture<'a, Result<RestorePreviewReport>> {
     Box::pin(async move {
         let plan = Box::pin(PlannedRestore::compute(context, options)).await?;
         plan.show().await?;
@@ -171,9 +169,9 @@ pub async fn restore_only_signing_key(
     options: &RestoreOptions,
     recovery: &RecoveryKey,
     is_dry_run: bool,
-) -> Result<(), Error> {
+) -> Result<()> {
     let folder = &point::find_source(context, options).await?;
-    let chain = StoredBackup::open_backup(folder)?.lock_with_ancestors()?;
+    let chain = StoredBackup::open_chain(folder)?;
     verify_backups(&chain, false, &*context.observer).await?;
     let sealed = RestoreContents::read_sealed_signing_key(&chain, &*context.observer).await?;
     if is_dry_run {
@@ -183,7 +181,7 @@ pub async fn restore_only_signing_key(
 }
 
 /// Records the checkpoint unless the run resumes, and takes it over.
-async fn begin(plan: &mut PlannedRestore<'_>) -> Result<(ActiveRestore, StoredRestore), Error> {
+async fn begin(plan: &mut PlannedRestore<'_>) -> Result<(ActiveRestore, StoredRestore)> {
     let context = plan.context;
     let resumed = plan.resumed.take();
     let is_first_run = resumed.is_none();
@@ -205,9 +203,7 @@ async fn begin(plan: &mut PlannedRestore<'_>) -> Result<(ActiveRestore, StoredRe
         None => record_checkpoint(plan).await?,
     };
     stored.run.take_over_restore().await.inspect_err(|_| spaces::warn_of_unfinished_restore(context))?;
-    let fenced = admin_fence::fence_admin_calls(context, &stored.run);
-    let active = ActiveRestore { fenced, client: plan.client.clone(), run: stored.run.clone() };
-    Ok((active, stored))
+    Ok((ActiveRestore::new(context, &plan.client, &stored.run), stored))
 }
 
 /// Closes the destinations of the load. If one has got data since the plan, it opens them again, and names it.
@@ -215,7 +211,7 @@ async fn admit_load(
     plan: &PlannedRestore<'_>,
     active: &ActiveRestore,
     intent: &RestoreIntent,
-) -> Result<Option<String>, Error> {
+) -> Result<Option<String>> {
     let Some(load) = &plan.load else { return Ok(None) };
     if active.run.read_count(RestoreCounter::Admitted).await?.is_some() {
         return Ok(None);
@@ -234,7 +230,7 @@ async fn admit_load(
     Ok(occupied)
 }
 
-async fn record_checkpoint(plan: &PlannedRestore<'_>) -> Result<StoredRestore, Error> {
+async fn record_checkpoint(plan: &PlannedRestore<'_>) -> Result<StoredRestore> {
     let id = plan.options.restore_id(&plan.chain[0].manifest);
     let intent = plan.to_intent().await?;
     let is_first = spaces::try_record_restore_start(plan.context, &id, &plan.client, &intent).await?;

@@ -9,29 +9,26 @@ pub(crate) mod history;
 pub(crate) mod removal;
 pub(crate) mod rollback;
 
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::checksums::FileProblem;
 use crate::format::manifest::{BackupManifest, BackupOrderPosition, CHAIN_MAX, StoredBackup};
 use crate::observer::Observer;
 use crate::observer::{Stage, report_liveness};
-use crate::store::path::{BackupPath, MANIFEST};
+use crate::store::path::{BackupPath, MANIFEST, is_absent};
 use crate::store::point_name::{DAMAGED, PointName, parse_time_in_name};
 use crate::store::s3::S3Folder;
 use base::{BaseBackup, warn_full_backup};
-use chain_verifier::{ChainVerifier, VerificationDepth};
+use chain_verifier::ChainVerifier;
 use common::btree::CollectBTree;
-use common::path::parent_folder;
 use common::sort::SortIndirect;
 use common::units::to_millis;
 use history::{RetentionCandidate, judge_history};
 use jiff::Timestamp;
-use removal::{REMOVED, ignore_absence, is_absent, remove_if};
-use rollback::{pin_name, revision_ahead};
+use removal::{REMOVED, lacks_file, remove_if};
+use rollback::{PINNED, revision_ahead};
 use shardctrler::BackupRetention;
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::io;
-use std::path::Path;
 
 /// Some file systems forbid colons in names.
 const NAME: &str = "%Y-%m-%dT%H-%M-%SZ";
@@ -40,7 +37,7 @@ const NAME: &str = "%Y-%m-%dT%H-%M-%SZ";
 const CHAIN_DEFAULT: u64 = 30;
 
 /// Formats a time in UTC.
-pub(crate) fn format_utc(ms: u64, format: &str) -> Result<String, Error> {
+pub(crate) fn format_utc(ms: u64, format: &str) -> Result<String> {
     let moment = i64::try_from(ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
     let moment = moment.ok_or_else(|| Error::Failed(format!("this machine's clock is wrong: {ms} ms")))?;
     Ok(moment.strftime(format).to_string())
@@ -62,62 +59,54 @@ impl<'a> DatedBackupsFolder<'a> {
         Self { observer, folder: folder.into(), keep }
     }
 
-    fn io_failure(&self, error: &io::Error) -> Error {
-        Error::Failed(format!("cannot use {}: {error}", self.folder.display()))
-    }
-
-    /// The path for a backup taken at `now_ms`, or at the next second whose name is free.
-    pub(crate) fn new_backup_path(&self, mut now_ms: u64) -> Result<BackupPath, Error> {
-        if self.folder.bucket.is_none() {
-            create_folders_durably(&self.folder.address).map_err(|error| self.io_failure(&error))?;
-        }
-        let taken = self.list_entry_names()?;
+    /// The path for a backup taken at `now_ms`, or at the next second whose name is free. It also removes abandoned uploads.
+    pub(crate) fn new_backup_path(&self, mut now_ms: u64) -> Result<BackupPath> {
+        self.folder.create_folder()?;
+        let taken = self.folder.list()?;
         while taken.contains(&format_utc(now_ms, NAME)?) {
             now_ms += 1_000;
         }
-        Ok(self.folder.join(format_utc(now_ms, NAME)?))
-    }
-
-    /// Removes what killed commands have left in a bucket. A failure does not stop the next backup.
-    pub(crate) fn remove_abandoned_uploads(&self) -> Result<(), Error> {
-        for name in self.list_entry_names()?.iter().filter(|name| is_dated_name(name)) {
+        // What killed commands have left in a bucket must not stop the next backup.
+        for name in taken.iter().filter(|name| is_dated_name(name)) {
             if let Some(Err(error)) =
                 self.s3_folder_without_manifest(name).map(|folder| folder.remove_if_abandoned())
             {
                 self.observer.warn(&format!("cannot remove the unfinished backup {name}: {error}"));
             }
         }
-        Ok(())
+        Ok(self.folder.join(format_utc(now_ms, NAME)?))
     }
 
     fn s3_folder_without_manifest(&self, name: &str) -> Option<S3Folder> {
         let folder = self.folder.join(name);
-        let is_missing = |error: io::Error| error.kind() == io::ErrorKind::NotFound;
-        folder.s3_folder().filter(|_| folder.join(MANIFEST).read_plain_file().is_err_and(is_missing))
+        folder.s3_folder().filter(|_| lacks_file(&folder, MANIFEST))
     }
 
     /// The dated backups that can be read, the oldest first.
-    pub(crate) fn list_in_order(&self) -> Result<Vec<StoredBackup>, Error> {
-        let names = self.list_entry_names()?;
-        let dated = names
-            .iter()
-            .filter(|name| is_dated_name(name) && self.s3_folder_without_manifest(name).is_none());
-        let mut backups = Vec::from_iter(dated.filter_map(|name| self.open_backup(name)));
-        // An outage of the store must not pass for a shorter list.
-        self.folder
-            .bucket
-            .iter()
-            .try_for_each(|bucket| bucket.check_not_aborted())
-            .map_err(|error| self.io_failure(&error))?;
-        sort_by_number(&mut backups);
-        Ok(backups)
+    pub(crate) fn list_in_order(&self) -> Result<Vec<StoredBackup>> {
+        self.open_in_order(&self.folder.list()?)
     }
 
-    /// The folder's entries, by name in descending order.
-    pub(crate) fn list_entry_names(&self) -> Result<Vec<String>, Error> {
-        let mut names = self.folder.entry_names().map_err(|error| self.io_failure(&error))?;
-        names.sort_unstable_by(|one, other| other.cmp(one));
-        Ok(names)
+    /// The same among the folder's `entries`. An unreadable one is left alone, since its value is unknown.
+    pub(crate) fn open_in_order(&self, entries: &[String]) -> Result<Vec<StoredBackup>> {
+        let mut backups = Vec::new();
+        for name in entries
+            .iter()
+            .filter(|name| is_dated_name(name) && self.s3_folder_without_manifest(name).is_none())
+        {
+            match StoredBackup::open_backup(self.folder.join(name)) {
+                Ok(backup) => backups.push(backup),
+                Err(why) => {
+                    self.observer.warn(&format!("{name} is skipped, and --keep does not remove it: {why}"))
+                }
+            }
+        }
+        // An outage of the store must not pass for a shorter list.
+        if let Some(Err(outage)) = self.folder.bucket.as_ref().map(|bucket| bucket.check_not_aborted()) {
+            return Err(self.folder.io_failure("use", outage));
+        }
+        sort_by_number(&mut backups);
+        Ok(backups)
     }
 
     /// The place of a backup that follows the `earlier` ones at `taken_ms`.
@@ -165,16 +154,12 @@ impl<'a> DatedBackupsFolder<'a> {
 
     /// Removes the dated backups that the one just `made` displaces, after it has verified those that stay in their place.
     /// Pinned backups and those of other clusters stay.
-    pub(crate) async fn prune_old_backups(&self, made: &BackupPath) -> Result<(), Error> {
+    pub(crate) async fn prune_old_backups(&self, made: &BackupPath) -> Result<()> {
         let Some(rule) = &self.keep else { return Ok(()) };
-        let names = self.list_entry_names()?;
-        let is_removed = |name: &&String| {
-            name.strip_prefix('.').and_then(|name| name.strip_suffix(REMOVED)).is_some_and(is_dated_name)
-        };
+        let names = self.folder.list()?;
         // Leftovers of an interrupted removal.
-        for name in names.iter().filter(is_removed).filter(|_| self.folder.bucket.is_none()) {
-            std::fs::remove_dir_all(self.folder.address.join(name))
-                .map_err(|error| self.io_failure(&error))?;
+        for name in names.iter().filter(|name| marks_dated(name, REMOVED) && !self.folder.is_remote()) {
+            std::fs::remove_dir_all(self.folder.address.join(name)).map_err(self.folder.cannot("use"))?;
         }
         let made =
             StoredBackup::open_backup(made).map_err(|_| Error::NewBackupDamaged(made.address.clone()))?;
@@ -186,10 +171,11 @@ impl<'a> DatedBackupsFolder<'a> {
         let readable =
             others.iter().filter_map(|name| StoredBackup::open_backup(self.folder.join(name)).ok());
         let (mut dated, mut staying): (Vec<_>, Vec<_>) = readable.partition(|backup| {
-            is_dated_name(&backup.folder_name())
+            is_dated_name(&backup.folder.file_name())
                 && !backup.manifest.is_of_other_cluster(made.manifest.cluster_id.as_deref())
         });
-        for backup in dated.iter().filter(|backup| names.contains(&pin_name(backup))) {
+        for backup in dated.iter().filter(|backup| names.contains(&backup.folder.marker(PINNED).file_name()))
+        {
             self.observer.warn(&format!(
                 "{} has writes that a rolled-back cluster lacked, and stays until `flotilla backup delete` removes it",
                 backup.folder.display()
@@ -198,18 +184,18 @@ impl<'a> DatedBackupsFolder<'a> {
         }
         // Each may be intact, and build on the one before it.
         for name in inaccessible {
-            staying.extend(dated.iter().find(|backup| backup.folder_name() < *name).cloned());
+            staying.extend(dated.iter().rfind(|backup| backup.folder.file_name() < *name).cloned());
         }
         dated.retain(|backup| backup.folder != made.folder);
         sort_by_number(&mut dated);
-        let select = |depth| select_displaced(&made, &dated, &staying, rule, depth, self.observer);
+        let select = |verifier| select_displaced(&made, &dated, &staying, rule, verifier);
         // Chains go whole, so most runs remove nothing and need not read anything.
-        if select(VerificationDepth::FileNames).await?.is_empty() {
+        if select(ChainVerifier::new(None)).await?.is_empty() {
             return Ok(());
         }
-        for backup in select(VerificationDepth::Checksums).await? {
+        for backup in select(ChainVerifier::new(Some(self.observer))).await? {
             if !remove_if(backup, || Ok(true))? {
-                let name = backup.folder_name();
+                let name = backup.folder.file_name();
                 tracing::info!("{name} is being read and stays until the next backup is made");
             }
         }
@@ -218,65 +204,38 @@ impl<'a> DatedBackupsFolder<'a> {
 
     /// Verifies one or two of the backups before `made`, so that all get their turn, and returns the damage. A marker beside a damaged
     /// one makes every run look at it, until it is repaired or gone.
-    pub(crate) async fn scrub_older_backups(&self, made: u64) -> Result<Vec<String>, Error> {
-        let backups = self.list_in_order()?;
-        let mut damage = Vec::new();
-        let is_marker = |name: &String| {
-            name.strip_suffix(DAMAGED).and_then(|it| it.strip_prefix('.')).is_some_and(is_dated_name)
-        };
-        let mut markers = self.list_entry_names()?.into_iter().filter(is_marker).collect_set();
+    pub(crate) async fn scrub_older_backups(&self, made: u64) -> Result<Vec<String>> {
+        let (names, mut damage) = (self.folder.list()?, Vec::new());
+        let backups = self.open_in_order(&names)?;
+        let mut markers = names.into_iter().filter(|name| marks_dated(name, DAMAGED)).collect_set();
         let turns = (backups.len().next_power_of_two() as u64 / 2).max(1);
         let progress = self.observer.begin_stage(Stage::VerifyFiles);
         for (index, backup) in (0..).zip(backups) {
-            let (number, marker) =
-                (backup.number().unwrap_or(index), format!(".{}{DAMAGED}", backup.folder_name()));
-            let is_due = markers.contains(&marker) || (number < made && number % turns == made % turns);
+            let (number, marker) = (backup.number().unwrap_or(index), backup.folder.marker(DAMAGED));
+            let is_due =
+                markers.contains(&marker.file_name()) || (number < made && number % turns == made % turns);
             // Another command may just have removed it.
             let Some(Ok(backup)) = is_due.then(|| backup.lock_shared()) else { continue };
             match report_liveness(&*progress, backup.verify_all_files()).await {
                 Ok(()) => continue,
-                Err(FileProblem::Damaged(_)) if self.is_removed(&backup)? => continue,
                 Err(FileProblem::Damaged(why)) => {
-                    self.folder
-                        .join(&marker)
-                        .write_plain_file("`flotilla backup check` says how this backup is damaged.\n")
-                        .map_err(|error| self.io_failure(&error))?;
+                    marker.write_plain_file("`flotilla backup check` says how this backup is damaged.\n")?;
                     damage.push(format!("an earlier backup is damaged, so neither it nor those that build on it restore: {why}"));
                 }
                 Err(FileProblem::Unreadable(why)) => {
                     self.observer.warn(&format!("cannot verify an earlier backup: {why}"))
                 }
             }
-            markers.remove(&marker);
+            markers.remove(&marker.file_name());
         }
-        for marker in markers {
-            ignore_absence(self.folder.join(marker).remove_plain_file())
-                .map_err(|error| self.io_failure(&error))?;
-        }
+        markers.into_iter().try_for_each(|marker| self.folder.join(marker).remove_plain_file())?;
         Ok(damage)
-    }
-
-    /// Asks the store itself, because a bucket's client remembers the manifests that it has read.
-    fn is_removed(&self, backup: &StoredBackup) -> Result<bool, Error> {
-        let read = self.folder.read_plain_files(&[backup.folder.join(MANIFEST)]);
-        let manifests = read.map_err(|error| self.io_failure(&error))?;
-        Ok(manifests.iter().any(|manifest| manifest.as_ref().is_err_and(is_absent)))
     }
 
     /// Whether the store refuses or fails to return a dated backup's manifest.
     fn is_inaccessible(&self, name: &str) -> bool {
         let may_exist = |error: io::Error| !is_absent(&error);
         is_dated_name(name) && self.folder.join(name).join(MANIFEST).read_plain_file().is_err_and(may_exist)
-    }
-
-    /// Opens the named backup. An unreadable one is left alone, since its value is unknown.
-    fn open_backup(&self, name: &str) -> Option<StoredBackup> {
-        let found = StoredBackup::open_backup(self.folder.join(name));
-        found
-            .inspect_err(|why| {
-                self.observer.warn(&format!("{name} is skipped, and --keep does not remove it: {why}"))
-            })
-            .ok()
     }
 }
 
@@ -286,10 +245,8 @@ async fn select_displaced<'a>(
     earlier: &'a [StoredBackup],
     protected: &[StoredBackup],
     rule: &BackupRetention,
-    depth: VerificationDepth,
-    observer: &dyn Observer,
-) -> Result<Vec<&'a StoredBackup>, Error> {
-    let mut verifier = ChainVerifier::new(depth, observer);
+    mut verifier: ChainVerifier<'_>,
+) -> Result<Vec<&'a StoredBackup>> {
     if !verifier.is_intact(made).await {
         return Err(Error::NewBackupDamaged(made.folder.address.clone()));
     }
@@ -373,11 +330,15 @@ fn taken_at(taken_ms: u64) -> BackupManifest {
 }
 
 fn sort_by_number(backups: &mut [StoredBackup]) {
-    backups.sort_indirect_by_key(|backup| (backup.number(), backup.folder_name()));
+    backups.sort_indirect_by_key(|backup| (backup.number(), backup.folder.file_name()));
 }
 
 fn is_dated_name(name: &str) -> bool {
     name.len() == "2026-12-21T03-00-00Z".len() && !name.contains(':') && parse_time_in_name(name).is_some()
+}
+
+fn marks_dated(entry: &str, suffix: &str) -> bool {
+    entry.strip_prefix('.').and_then(|it| it.strip_suffix(suffix)).is_some_and(is_dated_name)
 }
 
 fn may_displace(made: &StoredBackup, backup: &StoredBackup) -> bool {
@@ -392,29 +353,12 @@ fn may_displace(made: &StoredBackup, backup: &StoredBackup) -> bool {
 
 /// Fails unless the passphrase is that of the latest encrypted backup. Otherwise one machine that lacks it would write plaintext,
 /// and one that has a mistyped one would replace all backups with some that nobody can read.
-pub(crate) fn check_same_passphrase(earlier: &[StoredBackup]) -> Result<(), Error> {
-    let Some(latest) =
-        earlier.iter().rfind(|it| it.manifest.encryption.is_some() && it.has_intact_manifest())
-    else {
-        return Ok(());
-    };
-    latest
-        .folder_with_key()
+pub(crate) fn check_same_passphrase(earlier: &[StoredBackup]) -> Result<()> {
+    let latest = earlier.iter().rfind(|it| it.manifest.is_encrypted() && it.has_intact_manifest());
+    let opened = latest.map(StoredBackup::folder_with_key).transpose();
+    opened
         .map(drop)
         .map_err(|why| Error::Failed(format!("{why}; to change the passphrase, use another folder")))
-}
-
-/// Durably creates a folder and its parents.
-pub(crate) fn create_folders_durably(folder: &Path) -> io::Result<()> {
-    if folder.is_dir() {
-        return Ok(());
-    }
-    let above = parent_folder(folder);
-    create_folders_durably(above)?;
-    match std::fs::create_dir(folder) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists || !folder.is_dir() => Err(error),
-        _ => File::open(above)?.sync_all(),
-    }
 }
 
 #[cfg(test)]

@@ -13,8 +13,8 @@ use crate::commands::observer::TerminalObserver;
 use crate::server::backup_runner::{DAMAGED_EXIT_CODE, RunnerMessage};
 use clap::{Args, Subcommand};
 use flotilla_backup::{
-    BackupOptions, BackupPath, BaseBackupChoice, NodeDisk, check_backup, delete_backup, good_backup_record,
-    prune_backups, record_good_backup, scrub_backups, take_backup,
+    BackupOptions, BackupPath, BaseBackupChoice, NodeDisk, check_backup, delete_backup, prune_backups,
+    record_good_backup, scrub_backups, take_backup,
 };
 use parent::{ParentObserver, send_to_parent, terminate_with_parent};
 use rustix::process::{getpriority_process, setpriority_process};
@@ -275,7 +275,7 @@ async fn run_backup_command(args: &BackupArgs, folder: &Path) -> Result<(), Fail
         Ok(Err(error @ flotilla_backup::Error::NewBackupDamaged(_))) => return Err(into_failure(error)),
         pruned => pruned.and_then(|pruned| pruned.map_err(into_failure)),
     };
-    let good = good_backup_record(&options, &backup);
+    let good = backup.to_record(&options.folder).ok().filter(|_| !backup.manifest.lacks_signing_key());
     let printed = if args.scheduled {
         let gaps = describe_gaps(&backup.manifest);
         send_to_parent(&match good {

@@ -11,7 +11,7 @@ use crate::commands::selection::SelectionArgs;
 use crate::commands::token::read_recovery_key;
 use clap::Args;
 use flotilla_backup::{
-    Context, REVISIONS_ABOVE_MAX, Restore, RestoreOptions, RestorePreviewReport, fetch_scheduled_destination,
+    Context, REVISIONS_ABOVE_MAX, Restore, RestoreOptions, RestorePreviewReport, fetch_point_folder,
     preview_restore, restore_only_signing_key,
 };
 use serde_json::json;
@@ -167,7 +167,7 @@ impl RestoreArgs {
         let selectors = self.selection.to_selectors(self.new_name.clone())?;
         let address = match &self.folder {
             Some(folder) => folder.clone(),
-            None => fetch_scheduled_destination(context).await.map_err(into_failure)?,
+            None => fetch_point_folder(context, true).await.map_err(into_failure)?,
         };
         let options = RestoreOptions {
             folder: self.storage.resolve(&address)?,

@@ -1,8 +1,8 @@
 //! Pauses and resumes automations for a restore or a give-up.
 
-use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT};
 use crate::cluster::connector::{AdminCall, Context};
-use crate::error::Error;
+use crate::error::{Error, Result};
+use reqwest::Method;
 use serde_json::json;
 use service_host::{AutomationPause, AutomationPauseList, PauseReason};
 use std::collections::BTreeSet;
@@ -12,7 +12,7 @@ pub(crate) const BACKUP_PRUNING: &str = "backup-pruning";
 
 /// The pauses of one procedure. In a cluster whose level has none, it changes nothing.
 pub(crate) struct PauseClient {
-    admin: AdminClient,
+    admin: Context,
     reason: PauseReason,
     /// `--paused`.
     keeps_all_paused: bool,
@@ -26,23 +26,18 @@ impl PauseClient {
         context: &Context,
         reason: PauseReason,
         keeps_all_paused: bool,
-    ) -> Result<Self, Error> {
-        let admin = AdminClient::new(context, DEFAULT_TIMEOUT);
-        let is_supported = fetch_pauses(&admin).await?.is_supported;
+    ) -> Result<Self> {
+        let is_supported = fetch_pauses(context).await?.is_supported;
         if keeps_all_paused && !is_supported {
             return Err(Error::Failed(
                 "--paused needs nodes of this release, and `flotilla upgrade finish`".to_owned(),
             ));
         }
-        Ok(Self { admin, reason, keeps_all_paused, is_supported })
+        Ok(Self { admin: context.clone(), reason, keeps_all_paused, is_supported })
     }
 
     /// Pauses the automations `names` for the procedure, and those among them that need `review` until an operator resumes them.
-    pub(crate) async fn pause(
-        &self,
-        names: &BTreeSet<String>,
-        review: &BTreeSet<String>,
-    ) -> Result<(), Error> {
+    pub(crate) async fn pause(&self, names: &BTreeSet<String>, review: &BTreeSet<String>) -> Result<()> {
         if !self.is_supported {
             return Ok(());
         }
@@ -53,7 +48,7 @@ impl PauseClient {
     }
 
     /// Ends the pauses that were only for the procedure.
-    pub(crate) async fn resume(&self, names: &BTreeSet<String>) -> Result<(), Error> {
+    pub(crate) async fn resume(&self, names: &BTreeSet<String>) -> Result<()> {
         if !self.is_supported {
             return Ok(());
         }
@@ -62,7 +57,7 @@ impl PauseClient {
 
     /// Ends the pauses of an abandoned restore, whose data is now complete. Its clients return, and its rules wait for an operator.
     /// Those in `own` are left to [`resume`](Self::resume).
-    pub(crate) async fn complete_abandoned(&self, own: &BTreeSet<String>) -> Result<(), Error> {
+    pub(crate) async fn complete_abandoned(&self, own: &BTreeSet<String>) -> Result<()> {
         let mut abandoned = fetch_pauses(&self.admin).await?.pauses;
         abandoned.retain(|pause| pause.reason == self.reason && !own.contains(&pause.name));
         if abandoned.is_empty() {
@@ -74,12 +69,12 @@ impl PauseClient {
     }
 
     /// Names what stays paused after the procedure.
-    pub(crate) async fn report_held(&self) -> Result<(), Error> {
+    pub(crate) async fn report_held(&self) -> Result<()> {
         let mut held = fetch_pauses(&self.admin).await?;
         held.pauses.retain(|pause| pause.reason == PauseReason::Review);
         if !held.pauses.is_empty() {
             let names = Vec::from_iter(held.pauses.iter().map(|pause| pause.name.as_str())).join(" ");
-            self.admin.context.observer.note(&format!(
+            self.admin.observer.note(&format!(
                 "Automations stay paused: {names}. Unless this is a copy of a running cluster, start them with `flotilla cluster \
                  take-over`.\n"
             ));
@@ -93,9 +88,8 @@ impl PauseClient {
 }
 
 /// Whether old backups may be deleted; warns if not. Call it after the new one was taken.
-pub(crate) async fn may_prune_backups(context: &Context) -> Result<bool, Error> {
-    let admin = AdminClient::new(context, DEFAULT_TIMEOUT);
-    let is_paused = fetch_pauses(&admin).await?.contains(BACKUP_PRUNING);
+pub(crate) async fn may_prune_backups(context: &Context) -> Result<bool> {
+    let is_paused = fetch_pauses(context).await?.contains(BACKUP_PRUNING);
     if is_paused {
         context
             .observer
@@ -104,18 +98,16 @@ pub(crate) async fn may_prune_backups(context: &Context) -> Result<bool, Error> 
     Ok(!is_paused)
 }
 
-pub(crate) async fn fetch_pauses(admin: &AdminClient) -> Result<AutomationPauseList, Error> {
-    let request =
-        AdminCall { parameter: Some(("refresh", "true")), ..AdminCall::get(AutomationPauseList::PATH) };
-    admin.fetch_if_served(request).await.map(Option::unwrap_or_default)
+pub(crate) async fn fetch_pauses(admin: &Context) -> Result<AutomationPauseList> {
+    let call = AdminCall::new(Method::GET, AutomationPauseList::PATH, None);
+    admin.fetch(AdminCall { parameter: Some(("refresh", "true")), ..call }).await
 }
 
 pub(super) async fn change_pauses(
-    admin: &AdminClient,
+    admin: &Context,
     add: &[AutomationPause],
     remove: &[AutomationPause],
-) -> Result<(), Error> {
-    let request = AdminCall::post(AutomationPauseList::PATH, json!({"add": add, "remove": remove}));
-    let changed = admin.send(&request).await;
-    changed.map(drop).map_err(|why| Error::Failed(format!("cannot pause or resume automations: {why}")))
+) -> Result<()> {
+    let changed = admin.post(AutomationPauseList::PATH, json!({"add": add, "remove": remove})).await;
+    changed.map_err(|why| Error::Failed(format!("cannot pause or resume automations: {why}")))
 }

@@ -3,7 +3,7 @@
 use super::pauses::BACKUP_PRUNING;
 use super::schedules::BACKUP_SCHEDULES;
 use super::tokens::{INACTIVE_TOKENS, TOKENS};
-use crate::error::Error;
+use crate::error::Result;
 use client::{Client, Range};
 use common::btree::CollectBTree;
 use proto::CLIENTS_PAUSE;
@@ -77,7 +77,7 @@ impl RestoredRules {
     pub(super) async fn read_waiting(
         client: &Client,
         names: &[String],
-    ) -> Result<BTreeMap<String, BTreeSet<String>>, Error> {
+    ) -> Result<BTreeMap<String, BTreeSet<String>>> {
         let mut found = names.iter().map(|name| (name.clone(), BTreeSet::new())).collect_map();
         // The valid tokens are the cluster's own.
         for automation in all_automations().iter().filter(|it| it.prefix != TOKENS.prefix) {

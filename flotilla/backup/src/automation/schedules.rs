@@ -3,9 +3,8 @@
 //! The controller has them, so they are not among a backup's keys: its manifest records them. A restore into a new cluster stores
 //! them in one key, where nothing runs them. The take-over gives them to the controller.
 
-use crate::cluster::admin::AdminClient;
-use crate::cluster::connector::AdminCall;
-use crate::error::Error;
+use crate::cluster::connector::Context;
+use crate::error::{Error, Result};
 use client::Client;
 use common::units::format_duration_ms;
 use futures_util::future::join_all;
@@ -18,6 +17,8 @@ use shardctrler::{BackupScheduleKind, ClusterAttributes};
 use std::time::Duration;
 
 const KEY: &str = "waiting-schedules";
+
+const CREATE_YOURSELF: &str = "create the schedules yourself with `flotilla backup schedule create` and `flotilla restore-point schedule create`";
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -35,14 +36,11 @@ pub(crate) struct WaitingBackupSchedules {
 }
 
 impl WaitingBackupSchedules {
-    /// Those of a running cluster; none if it runs a release without schedules.
-    pub(crate) async fn fetch(admin: &AdminClient) -> Result<Self, Error> {
-        let backups = admin.fetch_schedule_status(BackupScheduleKind::Backups).await?;
-        Ok(Self {
-            is_encrypted: backups.as_ref().and_then(|status| status.is_encrypted),
-            backups: backups.and_then(|status| status.schedule),
-            restore_points: admin.fetch_schedule(BackupScheduleKind::RestorePoints).await?,
-        })
+    /// Those of a running cluster.
+    pub(crate) async fn fetch(admin: &Context) -> Result<Self> {
+        let backups = admin.fetch_status(BackupScheduleKind::Backups).await?;
+        let restore_points = admin.fetch_status(BackupScheduleKind::RestorePoints).await?.schedule;
+        Ok(Self { backups: backups.schedule, restore_points, is_encrypted: backups.is_encrypted })
     }
 
     /// Those in the map of a stopped cluster.
@@ -71,7 +69,7 @@ impl WaitingBackupSchedules {
     }
 
     /// Stores them for [`start_waiting_schedules`]. The space of tokens must exist.
-    pub(crate) async fn store_waiting(&self, target: &RestoreTarget) -> Result<(), Error> {
+    pub(crate) async fn store_waiting(&self, target: &RestoreTarget) -> Result<()> {
         let put = target.client.space(access::SPACE).transaction().put(KEY, to_json(self));
         match target.fenced(put).commit().await?.held {
             true => Ok(()),
@@ -86,7 +84,7 @@ impl WaitingBackupSchedules {
 ///
 /// # Errors
 /// Also if they would write in the clear what the original may have encrypted.
-pub(super) async fn start_waiting_schedules(admin: &AdminClient, client: &Client) -> Result<(), Error> {
+pub(super) async fn start_waiting_schedules(admin: &Context, client: &Client) -> Result<()> {
     let client = client.space(access::SPACE);
     let Some(stored) = missing_space_as_empty(client.get(KEY).await)? else { return Ok(()) };
     let waiting: WaitingBackupSchedules = from_json(&stored.bytes).ok_or_else(|| {
@@ -94,31 +92,30 @@ pub(super) async fn start_waiting_schedules(admin: &AdminClient, client: &Client
     })?;
     let own = WaitingBackupSchedules::fetch(admin).await?;
     let lacking = waiting.by_kind().filter(|(kind, _)| own.by_kind().all(|(own, _)| own != *kind));
-    let changes =
-        Vec::from_iter(lacking.map(|(kind, it)| AdminCall::put(BackupScheduleJson::path(kind), json!(it))));
-    if !changes.is_empty()
+    let lacking = Vec::from_iter(lacking);
+    if !lacking.is_empty()
         && waiting.is_encrypted != Some(false)
         && (own.is_encrypted != Some(true) || has_plain_node(admin, &client).await?)
     {
-        return Err(Error::Failed(
+        return Err(Error::Failed(format!(
             "the original may have encrypted its backups, and some of these nodes have no passphrase: give all \
-             backup.passphrase_file, or create the schedules yourself with `flotilla backup schedule create` and `flotilla \
-             restore-point schedule create`"
-                .to_owned(),
-        ));
+             backup.passphrase_file, or {CREATE_YOURSELF}"
+        )));
     }
-    for change in &changes {
-        admin.send(change).await?;
+    // Unconfirmed, because the operator was not told what their rules would delete where this cluster has had schedules.
+    for (kind, schedule) in lacking {
+        let started = admin.put(BackupScheduleJson::path(kind), json!(schedule)).await;
+        started.map_err(|why| Error::Failed(format!("{why}; try again, or {CREATE_YOURSELF}")))?;
     }
     client.transaction().delete(KEY).commit().await?;
     Ok(())
 }
 
 /// Whether a node that answers lacks a passphrase. Any node may write the first backup, which decides for the folder.
-async fn has_plain_node(admin: &AdminClient, client: &Client) -> Result<bool, Error> {
+async fn has_plain_node(admin: &Context, client: &Client) -> Result<bool> {
     let answers = client.cluster().await?.nodes.into_iter().map(|node| async {
-        let asking = AdminClient::for_nodes(&admin.context, vec![node.http], NODE_TIMEOUT);
-        asking.fetch_schedule_status(BackupScheduleKind::Backups).await.ok()??.is_encrypted
+        let asking = admin.with_timeout(NODE_TIMEOUT, Some(vec![node.http]));
+        asking.fetch_status(BackupScheduleKind::Backups).await.ok()?.is_encrypted
     });
     Ok(join_all(answers).await.contains(&Some(false)))
 }

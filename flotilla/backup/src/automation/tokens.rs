@@ -7,7 +7,7 @@
 //! A token is *retired* when new nodes have imported the old nodes' `access.first_token_file`. Otherwise the cluster's token of a
 //! name stays.
 
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::observer::Observer;
 use access::{Role, SPACE, StoredSecret, StoredToken};
 use client::{Client, Transaction, WritePrecondition};
@@ -57,7 +57,7 @@ impl BackupTokens {
         target: &RestoreTarget,
         now_ms: u64,
         observer: &dyn Observer,
-    ) -> Result<(), Error> {
+    ) -> Result<()> {
         let (client, mut inactive, mut puts) = (target.client.space(SPACE), self.records.clone(), Vec::new());
         for (name, own) in read_records(&client, TOKEN_KEY_PREFIX).await? {
             if self.has_retired(&name, &own, now_ms) {
@@ -101,7 +101,7 @@ impl BackupTokens {
 }
 
 /// Makes the inactive tokens valid, except those that replace retired ones.
-pub(crate) async fn activate_tokens(client: &Client) -> Result<(), Error> {
+pub(crate) async fn activate_tokens(client: &Client) -> Result<()> {
     let client = client.space(SPACE);
     let mut inactive = Vec::from_iter(read_records(&client, INACTIVE).await?);
     let (valid, retired) =
@@ -127,7 +127,7 @@ pub(crate) async fn activate_tokens(client: &Client) -> Result<(), Error> {
 
 /// Replaces or revokes the retired tokens, unless an operator has changed them since. It must be a command's last request, because the
 /// command probably uses one.
-pub(crate) async fn replace_retired_tokens(client: &Client) -> Result<(), Error> {
+pub(crate) async fn replace_retired_tokens(client: &Client) -> Result<()> {
     let client = client.space(SPACE);
     let retired = read_records(&client, RETIRED).await?;
     if retired.is_empty() {
@@ -150,18 +150,18 @@ pub(crate) async fn replace_retired_tokens(client: &Client) -> Result<(), Error>
 }
 
 /// The names of the valid tokens, without those of the nodes, and of the inactive ones.
-pub(crate) async fn list_token_names(client: &Client) -> Result<[Vec<String>; 2], Error> {
+pub(crate) async fn list_token_names(client: &Client) -> Result<[Vec<String>; 2]> {
     let client = client.space(SPACE);
     let records = [read_records(&client, TOKEN_KEY_PREFIX).await?, read_records(&client, INACTIVE).await?];
     Ok(records.map(|it| it.into_keys().filter(|name| !name.starts_with(access::NODE_PREFIX)).collect()))
 }
 
-async fn read_records(client: &Client, prefix: &str) -> Result<TokenRecords, Error> {
+async fn read_records(client: &Client, prefix: &str) -> Result<TokenRecords> {
     let records = scan_prefix(client, prefix).await?.into_iter();
     Ok(records.filter_map(|it| Some((name_after(prefix, &it.key)?, it.value.to_vec()))).collect_map())
 }
 
-async fn commit(transaction: Transaction) -> Result<(), Error> {
+async fn commit(transaction: Transaction) -> Result<()> {
     match transaction.commit().await?.held {
         true => Ok(()),
         false => Err(Error::Failed("another command has changed the tokens meanwhile: try again".to_owned())),

@@ -7,7 +7,7 @@ use super::cluster_copy::{BackupClusterMetadata, ClusterSnapshot};
 use super::group::{KeyExpiryCause, PartialGroupSnapshot};
 use super::pacing::SMALL_STEP_BYTES;
 use super::spool::{SpoolRunReader, SpooledChanges};
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::inventory::BackupInventory;
 use crate::format::manifest::{StoredBackup, merge_chain};
 use crate::format::merge::{EntryMerger, PeekableEntries, SortedEntrySource};
@@ -92,7 +92,7 @@ pub(crate) struct ClusterSnapshotEntryIter<'a> {
     tree_space: Option<u32>,
     tree_history: TreeHistoryFilter,
     /// The position at which the search for the next entry starts.
-    at: (KeyOrSequenceKind, usize),
+    at: (KeyOrSequenceKind, u32),
     total: ClusterDataTotals,
 }
 
@@ -102,7 +102,7 @@ impl<'a> ClusterSnapshotEntryIter<'a> {
     pub(crate) fn new<G: BorrowMut<PartialGroupSnapshot>>(
         copied: &'a mut ClusterSnapshot<G>,
         filter: EntryFilter<'a>,
-    ) -> Result<Self, Error> {
+    ) -> Result<Self> {
         let chunk_space = find_space_id(&copied.moment.listed, chunks::SPACE);
         let reads_all = !matches!(filter, EntryFilter::ForInventory);
         let tree_space = find_space_id(&copied.moment.listed, trees::SPACE);
@@ -110,19 +110,18 @@ impl<'a> ClusterSnapshotEntryIter<'a> {
         let needed = Vec::from_iter(needed.map(|space| space.id));
         let ClusterSnapshot { groups, moment: BackupClusterMetadata { owners, taken_ms, spaces, .. } } =
             copied;
-        let groups =
-            groups.iter_mut().map(<G as BorrowMut<PartialGroupSnapshot>>::borrow_mut).map(|snapshot| {
-                Ok(GroupSnapshotReader {
-                    time_ms: snapshot.time_ms,
-                    keys: snapshot.keys.read_changes(|space| reads_all || needed.contains(&space))?,
-                    stays: snapshot.stays.read_sorted()?,
-                    sequences: snapshot.sequences.read_changes(|_| true)?,
-                    recorded_shards: &snapshot.recorded_shards,
-                    leases: &snapshot.leases,
-                    lost_keys: &snapshot.lost_keys,
-                })
-            });
-        let groups = groups.collect::<Result<_, Error>>()?;
+        let groups = groups.iter_mut().map(G::borrow_mut).map(|snapshot| {
+            Ok(GroupSnapshotReader {
+                time_ms: snapshot.time_ms,
+                keys: snapshot.keys.read_changes(|space| reads_all || needed.contains(&space))?,
+                stays: snapshot.stays.read_sorted()?,
+                sequences: snapshot.sequences.read_changes(|_| true)?,
+                recorded_shards: &snapshot.recorded_shards,
+                leases: &snapshot.leases,
+                lost_keys: &snapshot.lost_keys,
+            })
+        });
+        let groups = groups.collect::<Result<_>>()?;
         Ok(Self {
             groups,
             owners,
@@ -138,19 +137,18 @@ impl<'a> ClusterSnapshotEntryIter<'a> {
     }
 
     /// Whether the space exists. A removed space may still have keys, since groups free them gradually.
-    fn is_space_live(&self, space: u32) -> Result<bool, Error> {
+    fn is_space_live(&self, space: u32) -> Result<bool> {
         match self.spaces.standing(SpaceId(space)) {
             SpaceLookupStatus::Live => Ok(true),
             SpaceLookupStatus::Dropped => Ok(false),
             SpaceLookupStatus::Unheard => {
-                let why = format!("there are keys in {}, which no group knows", SpaceId(space));
-                Err(Error::Failed(why))
+                Err(Error::Failed(format!("there are keys in {}, which no group knows", SpaceId(space))))
             }
         }
     }
 
     /// The next key of a shard, at the group that served it.
-    fn next_key_entry(&mut self, shard: u32) -> Result<Option<BackupEntry>, Error> {
+    fn next_key_entry(&mut self, shard: u32) -> Result<Option<BackupEntry>> {
         let Some(owner) = self.owners[shard as usize] else { return Ok(None) };
         let is_recorded = self.groups[owner].recorded_shards.contains(&shard);
         while let Some((place, held)) = next_in_shard(&mut self.groups[owner].keys, shard)? {
@@ -193,7 +191,7 @@ impl<'a> ClusterSnapshotEntryIter<'a> {
         owner: usize,
         place: &EntrySortKey,
         (version, mut value): (u64, Vec<u8>),
-    ) -> Result<Option<KeyOrSequenceValue>, Error> {
+    ) -> Result<Option<KeyOrSequenceValue>> {
         if Some(place.space) == self.tree_space {
             if self.tree_history.is_history(&place.key) {
                 return Ok(None);
@@ -233,7 +231,7 @@ impl<'a> ClusterSnapshotEntryIter<'a> {
         self.total.bytes += (place.key.len() + value.len()) as u64;
     }
 
-    fn next_sequence_entry(&mut self, shard: u32) -> Result<Option<BackupEntry>, Error> {
+    fn next_sequence_entry(&mut self, shard: u32) -> Result<Option<BackupEntry>> {
         let Some(owner) = self.owners[shard as usize] else { return Ok(None) };
         let is_recorded = self.groups[owner].recorded_shards.contains(&shard);
         while let Some((place, last)) = next_in_shard(&mut self.groups[owner].sequences, shard)? {
@@ -254,7 +252,7 @@ impl<'a> ClusterSnapshotEntryIter<'a> {
 fn next_in_shard<T: Encodable>(
     entries: &mut Changes<T>,
     shard: u32,
-) -> Result<Option<(EntrySortKey, Option<T>)>, Error> {
+) -> Result<Option<(EntrySortKey, Option<T>)>> {
     while entries.next_if(|place| place.shard < shard)?.is_some() {}
     entries.next_if(|place| place.shard == shard)
 }
@@ -262,11 +260,10 @@ fn next_in_shard<T: Encodable>(
 impl SortedEntrySource for ClusterSnapshotEntryIter<'_> {
     type Held = KeyOrSequenceValue;
 
-    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<KeyOrSequenceValue>>, Error> {
+    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<KeyOrSequenceValue>>> {
         loop {
-            let (kind, at) = self.at;
-            let Ok(shard) = u32::try_from(at) else { return Ok(None) };
-            if at >= self.owners.len() {
+            let (kind, shard) = self.at;
+            if shard as usize >= self.owners.len() {
                 if kind == KeyOrSequenceKind::Sequence {
                     return Ok(None);
                 }
@@ -289,7 +286,7 @@ impl SortedEntrySource for ClusterSnapshotEntryIter<'_> {
 pub(crate) async fn take_inventory(
     copied: &mut ClusterSnapshot,
     observer: &dyn Observer,
-) -> Result<BackupInventory, Error> {
+) -> Result<BackupInventory> {
     let spaces = copied.moment.listed.clone();
     if !spaces.iter().any(|it| {
         it.name == access::SIGNING_SPACE || it.name == trees::SPACE || is_bulk_space(&spaces, &it.name)
@@ -315,7 +312,7 @@ pub(crate) async fn write_entries_and_tombstones(
     earlier: &[StoredBackup],
     folder: &BackupPath,
     progress: impl AsyncFnMut(u64),
-) -> Result<(ClusterDataTotals, Vec<PartChecksum>), Error> {
+) -> Result<(ClusterDataTotals, Vec<PartChecksum>)> {
     let now = ClusterSnapshotEntryIter::new(copied, EntryFilter::WithBlobRecords(inventory))?;
     let written = write_difference((now, Vec::new()), earlier, &|_| true, folder, progress).await?;
     Ok((written.totals, written.parts))
@@ -329,7 +326,7 @@ pub(crate) async fn write_difference(
     is_replaced: &dyn Fn(&EntrySortKey) -> bool,
     folder: &BackupPath,
     mut progress: impl AsyncFnMut(u64),
-) -> Result<WrittenEntries, Error> {
+) -> Result<WrittenEntries> {
     let (mut earlier, mut parts) =
         (PeekableEntries::new(merge_chain(earlier)?)?, BackupPartWriter::new(folder));
     let (mut blob_records, mut next) = (blob_records.into_iter().peekable(), now.next()?);
@@ -354,15 +351,12 @@ pub(crate) async fn write_difference(
         read += 1;
         if read.is_multiple_of(STRIDE) || now.total.bytes >= reported_bytes + STRIDE_BYTES {
             reported_bytes = now.total.bytes;
-            progress(
-                parts.uncompressed_bytes() - std::mem::replace(&mut written, parts.uncompressed_bytes()),
-            )
-            .await;
+            progress(parts.bytes - std::mem::replace(&mut written, parts.bytes)).await;
             yield_now().await;
         }
     }
-    let bytes = parts.uncompressed_bytes();
-    Ok(WrittenEntries { totals: now.total, parts: parts.finish_parts()?, count, bytes })
+    let bytes = parts.bytes;
+    Ok(WrittenEntries { totals: now.total, parts: parts.finish_files()?, count, bytes })
 }
 
 /// Writes tombstones for the replaced entries before `place` (all, if `None`), and returns their number.
@@ -371,7 +365,7 @@ async fn write_tombstones_before(
     place: Option<&EntrySortKey>,
     is_replaced: &dyn Fn(&EntrySortKey) -> bool,
     parts: &mut BackupPartWriter,
-) -> Result<u64, Error> {
+) -> Result<u64> {
     let (mut read, mut count) = (0_u64, 0);
     while let Some((gone, _)) = earlier.next_if(|next| place.is_none_or(|place| next < place))? {
         if is_replaced(&gone) {

@@ -2,7 +2,7 @@
 //!
 //! It only reads the nodes' status, so it works with the role `backup` and on a cluster that takes no writes.
 
-use crate::error::Error;
+use crate::error::Result;
 use crate::observer::Observer;
 use client::{Client, TopologyNode};
 use common::units::format_duration_ms;
@@ -19,7 +19,7 @@ pub(crate) async fn cluster_clock_offset_ms(
     client: &Client,
     nodes: &[TopologyNode],
     observer: &dyn Observer,
-) -> Result<i64, Error> {
+) -> Result<i64> {
     let client = client.with_deadline(Duration::from_millis(TIMEOUT_MS))?;
     let offsets = join_all(nodes.iter().map(|node| node_offset_ms(&client, node))).await;
     let offset_ms = median_offset(offsets.into_iter().flatten().collect());
@@ -38,8 +38,6 @@ async fn node_offset_ms(client: &Client, node: &TopologyNode) -> Option<i64> {
     let body = client.look(&node.http, "/v1/status").await.map_err(|error| error.to_string());
     match body.and_then(|body| serde_json::from_slice::<NodeStatus>(&body).map_err(|error| error.to_string()))
     {
-        // A build that reports no clock reads as 0.
-        Ok(NodeStatus { clock_ms: 0, .. }) => None,
         Ok(status) => status.clock_ms.checked_signed_diff(SystemClock.now_ms()),
         Err(error) => {
             tracing::debug!(node = %node.id, error, "the node did not report its clock");

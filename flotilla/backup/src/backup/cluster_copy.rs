@@ -9,15 +9,17 @@
 //! writes until that has ended, and pause again.
 
 use super::catch_up::CatchUpChunkFetcher;
+use super::files::omit_files;
 use super::group::{GroupCopyDownload, PartialGroupSnapshot, rejection_error, send_without_shards};
 use super::lost_groups::LostGroups;
 use super::pacing::BackupPacer;
+use super::source::SourceCluster;
 use crate::cluster::space_list::{
     SpaceListFetcher, check_matches_known_spaces, check_no_restore, check_online,
 };
-use crate::error::{BackupCopyError, Error};
+use crate::error::{BackupCopyError, Error, Result};
 use crate::kinds::find_space_id;
-use crate::observer::{Observer, Progress};
+use crate::observer::Progress;
 use crate::random_id::random_u64;
 use client::Client;
 use common::sort::SortIndirect;
@@ -139,8 +141,7 @@ pub(crate) struct ClusterCopier<'a> {
     /// Needs a short deadline, since other copies wait meanwhile.
     pub(crate) client: &'a Client,
     pub(crate) spaces: SpaceListFetcher<'a>,
-    /// How many shards the cluster has.
-    pub(crate) shards: u32,
+    pub(crate) source: &'a SourceCluster,
     /// The folder for temporary files.
     pub(crate) folder: &'a Path,
     /// Whether to go on without the shards that no group serves.
@@ -152,7 +153,6 @@ pub(crate) struct ClusterCopier<'a> {
     /// The longest time so far from requesting a pause until all groups had resumed.
     pub(crate) longest_pause: Cell<Duration>,
     pub(crate) progress: &'a dyn Progress,
-    pub(crate) observer: &'a dyn Observer,
 }
 
 impl ClusterCopier<'_> {
@@ -160,10 +160,7 @@ impl ClusterCopier<'_> {
     ///
     /// # Errors
     /// If the copy cannot be completed.
-    pub(crate) async fn take_cluster_snapshot(
-        &self,
-        pace: &mut BackupPacer,
-    ) -> Result<ClusterSnapshot, Error> {
+    pub(crate) async fn take_cluster_snapshot(&self, pace: &mut BackupPacer) -> Result<ClusterSnapshot> {
         let mut groups = Vec::new();
         let moment = self.copy_groups(&mut groups, pace).await;
         join_all(groups.iter().map(GroupCopyDownload::release_replica_copy)).await;
@@ -178,13 +175,18 @@ impl ClusterCopier<'_> {
         &self,
         groups: &mut Vec<GroupCopyDownload>,
         pace: &mut BackupPacer,
-    ) -> Result<BackupClusterMetadata, Error> {
+    ) -> Result<BackupClusterMetadata> {
         let mut way = CatchUpChunkFetcher::new(pace, self.progress);
         let (mut tries, mut lost, mut tree_deadline) = (0, LostGroups::default(), None);
         loop {
             let began = Instant::now();
             let why = match self.try_copy(groups, &mut way, &mut lost, &mut tree_deadline).await {
-                Ok(moment) => return Ok(moment),
+                Ok(mut moment) => {
+                    if self.source.known.without_files == Some(true) {
+                        omit_files(&mut moment);
+                    }
+                    return Ok(moment);
+                }
                 Err(BackupCopyError::Permanent(failure)) => return Err(failure),
                 Err(BackupCopyError::Transient(why)) => why,
             };
@@ -206,7 +208,7 @@ impl ClusterCopier<'_> {
         tree_deadline: &mut Option<Instant>,
     ) -> Result<BackupClusterMetadata, BackupCopyError> {
         loop {
-            lost.probe(self.client, self.allows_partial, self.observer).await?;
+            lost.probe(self.client, self.allows_partial, &*self.spaces.context.observer).await?;
             self.catch_up_groups(groups, way, lost).await?;
             let moment = self.pause_and_finish(groups, lost).await?;
             let Some(tree) = find_incomplete_tree(groups, &moment) else { return Ok(moment) };
@@ -214,7 +216,7 @@ impl ClusterCopier<'_> {
             if Instant::now() >= deadline {
                 return Ok(moment);
             }
-            self.observer.warn(&format!(
+            self.spaces.context.observer.warn(&format!(
                 "the backup waits for the tree {tree}, which is being imported or deleted; --tree-timeout limits that"
             ));
             while Instant::now() < deadline && find_incomplete_tree(groups, &moment).is_some() {
@@ -295,7 +297,7 @@ impl ClusterCopier<'_> {
     async fn drain_transactions(&self, possible: &[PossibleLeaders], lost: &ShardSet) -> bool {
         let drain = BackupStep::Drain { id: random_u64() };
         let drained = join_all(possible.iter().map(|group| self.send_to_leader(group, drain, lost))).await;
-        // Earlier releases cannot drain, and the pause may succeed without it.
+        // The pause may succeed without it.
         let error = drained.into_iter().find_map(Result::err);
         error.inspect(|error| tracing::debug!(?error, "a group has not drained its transactions")).is_none()
     }
@@ -341,10 +343,10 @@ impl ClusterCopier<'_> {
         lost: &LostGroups,
     ) -> Result<BackupClusterMetadata, BackupCopyError> {
         let (possible, hold) = (self.possible_leaders(lost).await?, random_u64());
-        // The lost shards are named only if a transaction waits for them, because earlier releases reject that.
+        // The lost shards are named only if a transaction waits for them, so that the warning is true.
         let mut deciders = &ShardSet::default();
         if !self.drain_transactions(&possible, deciders).await && !lost.shards.is_empty() {
-            self.observer.warn(
+            self.spaces.context.observer.warn(
                 "the backup leaves out the parts of transactions that wait for a lost group's decision",
             );
             deciders = &lost.shards;
@@ -364,7 +366,7 @@ impl ClusterCopier<'_> {
                 }
             }
         }
-        let taken_ms = SystemClock.now_ms();
+        let taken_ms = SystemClock.now_ms().saturating_add_signed(self.source.clock_offset_ms);
         let finished: Result<(), BackupCopyError> = match refusal {
             Some(setback) => Err(setback),
             None => join_all(groups.iter_mut().map(|copy| copy.fetch_rest_while_paused(&leaders)))
@@ -384,7 +386,7 @@ impl ClusterCopier<'_> {
             ));
         }
         let snapshots = Vec::from_iter(groups.iter().map(|copy| &copy.snapshot));
-        let owners = shard_owners(&snapshots, self.shards);
+        let owners = shard_owners(&snapshots, self.source.known.shards);
         self.check_owners(&snapshots, &owners, lost)?;
         let mut spaces = GroupKnownSpaces::default();
         groups.iter().for_each(|copy| spaces.merge(&copy.snapshot.spaces));
@@ -404,7 +406,7 @@ impl ClusterCopier<'_> {
         for (shard, owner) in (0..).map(ShardId).zip(owners) {
             let destination = owner.and_then(|owner| groups[owner].shards.get(&shard)?.moved_to());
             match (destination.filter(|group| lost.groups.contains(group)), self.allows_partial) {
-                (Some(group), true) => self.observer.warn(&format!(
+                (Some(group), true) => self.spaces.context.observer.warn(&format!(
                     "{shard} was moving to {group}: the backup lacks what was written to it there"
                 )),
                 (Some(_), false) => return Err(lost.refusal().into()),

@@ -4,7 +4,9 @@
 //! full disk, does not stop the backup; a chunk that is then gone counts as lost.
 
 use super::lost_groups::SKIP_AFTER;
+use super::source::SourceCluster;
 use crate::cluster::chunk_client::ChunkClient;
+use crate::cluster::connector::Context;
 use crate::observer::Observer;
 use crate::random_id::random_u64;
 use client::Client;
@@ -57,20 +59,22 @@ pub(crate) struct CollectionHold {
 }
 
 impl CollectionHold {
-    /// Runs `work` while collection is held.
+    /// Runs `work` while collection is held, unless files are left out.
     pub(crate) async fn run_while_held<T>(
-        client: Client,
-        chunks: Arc<ChunkClient>,
+        source: &SourceCluster,
         purpose: CollectionHoldPurpose,
-        observer: Arc<dyn Observer>,
+        context: &Context,
         work: impl Future<Output = T>,
     ) -> T {
+        if source.known.without_files == Some(true) {
+            return work.await;
+        }
         let holder = format!("backup-{:016x}", random_u64());
         let hold = Arc::new(Self {
-            client,
-            chunks,
+            client: source.client.clone(),
+            chunks: source.chunks.clone(),
             holder,
-            observer,
+            observer: context.observer.clone(),
             is_needed: AtomicBool::new(false),
             stalled_renewals: AtomicU32::new(0),
         });

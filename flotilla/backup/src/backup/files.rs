@@ -3,7 +3,7 @@
 use super::cluster_copy::BackupClusterMetadata;
 use super::pacing::BackupPacer;
 use crate::cluster::chunk_client::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, ChunkClient};
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::damage::ChunkSet;
 use crate::format::packs::PackWriter;
 use crate::format::parts::PartChecksum;
@@ -27,7 +27,7 @@ pub(crate) enum ChunkSource<'a> {
 
 impl ChunkSource<'_> {
     /// `None` if the chunk is lost.
-    pub(crate) async fn read_chunk(self, blob: Blob, number: u32) -> Result<Option<Bytes>, Error> {
+    pub(crate) async fn read_chunk(self, blob: Blob, number: u32) -> Result<Option<Bytes>> {
         match self {
             Self::Cluster(client) => client.read_chunk(blob, number).await.map_err(|why| {
                 Error::Failed(format!(
@@ -64,7 +64,7 @@ pub(crate) async fn copy_chunks(
     (files, missing): (&StoredFiles, ChunkSet),
     mut pace: BackupPacer,
     observer: &dyn Observer,
-) -> Result<(Vec<PartChecksum>, ChunkSet), Error> {
+) -> Result<(Vec<PartChecksum>, ChunkSet)> {
     let (mut packs, mut lost, mut batch, mut bytes) =
         (PackWriter::new(folder), ChunkSet::new(), Vec::new(), 0);
     let progress = observer.begin_stage(Stage::CopyChunks);
@@ -81,7 +81,7 @@ pub(crate) async fn copy_chunks(
     }
     copy_batch(source, &batch, &mut packs, &mut lost).await?;
     drop(progress);
-    Ok((packs.finish_packs()?, lost))
+    Ok((packs.finish_files()?, lost))
 }
 
 async fn copy_batch(
@@ -89,7 +89,7 @@ async fn copy_batch(
     batch: &[(Blob, u32)],
     packs: &mut PackWriter,
     lost: &mut ChunkSet,
-) -> Result<(), Error> {
+) -> Result<()> {
     let reads = batch.iter().map(|&(blob, number)| source.read_chunk(blob, number));
     for (&(blob, number), data) in batch.iter().zip(try_join_all(reads).await?) {
         match data {

@@ -2,7 +2,7 @@
 
 use super::catch_up::ChunkedCopy;
 use super::spool::EntrySpool;
-use crate::error::{BackupCopyError, Error};
+use crate::error::{BackupCopyError, Error, Result};
 use crate::format::inventory::incomplete_tree_name;
 use crate::random_id::random_u64;
 use bytes::Bytes;
@@ -51,7 +51,6 @@ pub(crate) struct PartialGroupSnapshot {
     /// The spaces that the group knows.
     pub(crate) spaces: GroupKnownSpaces,
     pub(crate) shards: BTreeMap<ShardId, ShardState>,
-    /// Empty if a node of level 4 sent the copy.
     pub(crate) revisions: BTreeMap<ShardId, Revision>,
     /// By shard and name.
     pub(crate) tree_revisions: BTreeMap<(ShardId, String), u64>,
@@ -93,7 +92,7 @@ impl PartialGroupSnapshot {
     ///
     /// # Errors
     /// If files cannot be created there.
-    pub(crate) fn new(folder: &Path) -> Result<Self, Error> {
+    pub(crate) fn new(folder: &Path) -> Result<Self> {
         Ok(Self {
             time_ms: 0,
             highest_revision: 0,
@@ -117,7 +116,7 @@ impl PartialGroupSnapshot {
     }
 
     /// Frees the entries of the `owned` shards, which the point of `taken_ms` has stored. Those of an arriving shard stay.
-    pub(crate) fn mark_recorded(&mut self, owned: &[u32], taken_ms: u64) -> Result<(), Error> {
+    pub(crate) fn mark_recorded(&mut self, owned: &[u32], taken_ms: u64) -> Result<()> {
         self.departed_shards
             .extend(self.recorded_shards.iter().filter(|shard| owned.binary_search(shard).is_err()));
         self.recorded_shards.extend(owned);
@@ -151,27 +150,27 @@ impl PartialGroupSnapshot {
     ///
     /// # Errors
     /// If this build cannot decode it, or the disk write fails.
-    pub(crate) fn apply_chunk(&mut self, piece: &[u8]) -> Result<(), Error> {
-        let unread = |why| Error::Failed(format!("the nodes run another build than this one: {why}"));
-        self.highest_revision = self.highest_revision.max(highest_revision(piece).map_err(unread)?.0);
-        self.revisions.extend(shard_revisions(piece).map_err(|error| unread(error.0))?);
-        for (shard, update) in shard_summary_updates(piece).map_err(|error| unread(error.0))? {
+    pub(crate) fn apply_chunk(&mut self, piece: &[u8]) -> Result<()> {
+        self.highest_revision =
+            self.highest_revision.max(highest_revision(piece).map_err(other_build_error)?.0);
+        self.revisions.extend(shard_revisions(piece).map_err(other_build_error)?);
+        for (shard, update) in shard_summary_updates(piece).map_err(other_build_error)? {
             match update {
                 ShardSummaryUpdate::Usage(usage) => drop(self.usage.insert(shard, usage)),
                 ShardSummaryUpdate::TreeDeleted(name) => drop(self.tree_revisions.remove(&(shard, name))),
             }
         }
-        for (shard, name, revision) in tree_revisions(piece).map_err(|error| unread(error.0))? {
+        for (shard, name, revision) in tree_revisions(piece).map_err(other_build_error)? {
             self.tree_revisions.insert((shard, name), revision);
         }
-        for record in backup_records(piece).map_err(unread)? {
+        for record in backup_records(piece).map_err(other_build_error)? {
             let place = |kind, shard: ShardId, space: proto::SpaceId, key: &[u8]| EntrySortKey {
                 kind,
                 shard: shard.0,
                 space: space.0,
                 key: key.to_vec(),
             };
-            match record.map_err(unread)? {
+            match record.map_err(other_build_error)? {
                 BackupRecord::Time(time_ms) => self.time_ms = time_ms,
                 BackupRecord::Spaces(spaces) => self.spaces = spaces,
                 BackupRecord::Shard(shard, state) => drop(self.shards.insert(shard, state)),
@@ -294,12 +293,11 @@ pub(crate) async fn send_without_shards(
     let sent = Instant::now();
     let answer = client.post(PATH, question).await;
     tracing::trace!(%node, %group, ask = ?step, took = ?sent.elapsed(), "a backup request has ended");
-    let answer = answer.map_err(|error| match error {
-        client::Error::NotFound => Error::Failed("the nodes run a build that makes no backups".into()).into(),
-        error => BackupCopyError::from(error),
-    })?;
-    let unread = |why| Error::Failed(format!("the nodes run another build than this one: {why}"));
-    Ok(proto::decode(&answer).map_err(unread)?)
+    Ok(proto::decode(&answer?).map_err(other_build_error)?)
+}
+
+fn other_build_error(why: impl std::fmt::Display) -> Error {
+    Error::Failed(format!("the nodes run another build than this one: {why}"))
 }
 
 impl GroupCopyDownload {
@@ -315,17 +313,9 @@ impl GroupCopyDownload {
     ) -> Result<Self, BackupCopyError> {
         let (copy, snapshot) = (ShardCopyId(random_u64()), PartialGroupSnapshot::new(folder)?);
         let begin = if is_continuous { BackupStep::BeginContinuous(copy) } else { BackupStep::Begin(copy) };
-        let bytes = match send_backup_request(client, (node, group), begin).await {
-            Ok(ReplicaBackupReply::Begun { bytes }) => bytes,
-            Ok(other) => return Err(rejection_error(group, &other)),
-            // The nodes have answered the probes for a quorum, so it is this step that they refuse.
-            Err(BackupCopyError::Permanent(why)) if is_continuous => {
-                return Err(Error::Failed(format!(
-                    "restore points need nodes of format level 5 or later: {why}"
-                ))
-                .into());
-            }
-            Err(error) => return Err(error),
+        let bytes = match send_backup_request(client, (node, group), begin).await? {
+            ReplicaBackupReply::Begun { bytes } => bytes,
+            other => return Err(rejection_error(group, &other)),
         };
         let (number, mut tasks) = (Arc::<AtomicU64>::default(), JoinSet::new());
         if is_continuous {

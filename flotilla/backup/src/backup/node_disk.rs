@@ -2,7 +2,7 @@
 //!
 //! The node's child process makes the checks of the destination, since a dead network mount can block them.
 
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::draft::PartialBackupGuard;
 use crate::observer::Observer;
 use crate::store::path::BackupPath;
@@ -39,7 +39,7 @@ pub struct NodeDisk {
 
 impl NodeDisk {
     /// Checks the cluster's `folder` within the schedule's destination. A dead network mount blocks this.
-    pub fn check_destination(&self, folder: &BackupPath, observer: &dyn Observer) -> Result<(), Error> {
+    pub fn check_destination(&self, folder: &BackupPath, observer: &dyn Observer) -> Result<()> {
         let (Some(data), None) = (&self.node_data, &folder.bucket) else { return Ok(()) };
         let folder = folder.address.as_path();
         let required = if self.expect_folder { folder } else { parent_folder(parent_folder(folder)) };
@@ -80,8 +80,8 @@ impl NodeDisk {
     pub(crate) async fn run_while_room<T>(
         &self,
         data: Option<&Path>,
-        work: impl Future<Output = Result<T, Error>>,
-    ) -> Result<T, Error> {
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
         run_while_ok(|| data.map_or(Ok(()), |data| self.check_room(data)), work).await
     }
 
@@ -89,17 +89,13 @@ impl NodeDisk {
     pub(crate) async fn run_while_spare_room<T>(
         &self,
         folder: &BackupPath,
-        work: impl Future<Output = Result<T, Error>>,
-    ) -> Result<T, Error> {
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
         if folder.is_remote() {
             return work.await;
         }
         let path = folder.address.as_path();
-        let measure = || {
-            free_and_total_bytes(path)
-                .map(|(free, _)| free)
-                .map_err(|error| folder.io_failure("measure", error))
-        };
+        let measure = || free_and_total_bytes(path).map(|(free, _)| free).map_err(folder.cannot("measure"));
         let node_bytes = self.data_beside(&[path]).map_or(0, |_| self.node_free_bytes_min);
         let free_bytes_min =
             node_bytes + (measure()?.saturating_sub(node_bytes) / 2).min(POINT_RESERVE_BYTES_MAX);
@@ -115,7 +111,7 @@ impl NodeDisk {
         run_while_ok(check, work).await
     }
 
-    fn check_room(&self, data: &Path) -> Result<(), Error> {
+    fn check_room(&self, data: &Path) -> Result<()> {
         let (free, _) = free_and_total_bytes(data).map_err(|error| Error::on_path("measure", data, error))?;
         if free >= self.node_free_bytes_min {
             return Ok(());
@@ -138,10 +134,7 @@ pub fn node_free_bytes_min(data: &Path, key_reserve_bytes: u64, chunk_reserve_by
 }
 
 /// Runs `check` before each step of `work`, so that no disk is fast enough to outrun it, and also while `work` waits.
-async fn run_while_ok<T>(
-    check: impl Fn() -> Result<(), Error>,
-    work: impl Future<Output = Result<T, Error>>,
-) -> Result<T, Error> {
+async fn run_while_ok<T>(check: impl Fn() -> Result<()>, work: impl Future<Output = Result<T>>) -> Result<T> {
     let (mut work, mut ticks) = (pin!(work), tokio::time::interval(MEASURE_INTERVAL));
     poll_fn(|context| {
         while ticks.poll_tick(context).is_ready() {}

@@ -6,7 +6,7 @@ use super::files::{ChunkSource, copy_chunks};
 use super::group::PartialGroupSnapshot;
 use super::last_write::by_first_shard;
 use super::pacing::BackupPacer;
-use crate::error::Error;
+use crate::error::Result;
 use crate::format::damage::{BackupDamage, ChunkSet};
 use crate::format::draft::PartialBackupGuard;
 use crate::format::inventory::BackupInventory;
@@ -15,7 +15,7 @@ use crate::format::manifest::{
     StoredBackup,
 };
 use crate::format::merge::EntryMerger;
-use crate::format::parts::{BackupPartReader, PartChecksum};
+use crate::format::parts::{BackupPartReader, PartChecksum, file_names};
 use crate::format::stored_files::StoredFiles;
 use crate::observer::{Observer, Stage};
 use crate::random_id::random_u64;
@@ -27,17 +27,6 @@ use kvserver::service::SpaceJson;
 use std::borrow::Borrow;
 use std::num::NonZeroU64;
 
-/// What was written to a draft, and what its manifest says of that.
-pub(crate) struct DraftContents {
-    pub(crate) totals: ClusterDataTotals,
-    pub(crate) parts: Vec<PartChecksum>,
-    pub(crate) packs: Vec<PartChecksum>,
-    pub(crate) file_bytes: Option<u64>,
-    pub(crate) damage: Option<BackupDamage>,
-    pub(crate) incomplete_trees: Vec<String>,
-    pub(crate) sealed_signing_key: Option<String>,
-}
-
 /// Turns a snapshot and its chunks into the backup `draft`. `known` has the fields that do not follow from these.
 pub(crate) async fn write_snapshot(
     (mut copied, chunks): (ClusterSnapshot, ChunkSource<'_>),
@@ -46,7 +35,7 @@ pub(crate) async fn write_snapshot(
     base: Option<BaseBackup>,
     mut pace: BackupPacer,
     observer: &dyn Observer,
-) -> Result<BackupManifest, Error> {
+) -> Result<BackupManifest> {
     let (earlier, folder) = (base.as_ref().map_or(&[][..], BaseBackup::chain), draft.folder());
     let progress = observer.begin_stage(Stage::WriteKeys);
     let step = async |written: u64| {
@@ -68,18 +57,15 @@ pub(crate) async fn write_snapshot(
     let (packs, lost) =
         copy_chunks(chunks, folder, (&files, files.missing_chunks().await?), pace, observer).await?;
     let damage = find_damage(&known.spaces, folder, &parts, earlier, &lost).await?;
-    commit_contents(
-        draft,
-        known,
-        DraftContents { totals, parts, packs, file_bytes, damage, incomplete_trees, sealed_signing_key },
-    )
+    let known = BackupManifest { damage, missing_trees: incomplete_trees, ..known };
+    commit_contents(draft, known, (totals, parts), (file_bytes, packs), sealed_signing_key.as_deref())
 }
 
 /// Adds to `known` a new id, and what follows from the snapshot without reading its entries.
 pub(crate) fn describe_snapshot<G: Borrow<PartialGroupSnapshot>>(
     copied: &ClusterSnapshot<G>,
     known: BackupManifest,
-) -> Result<BackupManifest, Error> {
+) -> Result<BackupManifest> {
     let group_times_ms = Vec::from_iter(copied.group_snapshots().map(|group| group.time_ms));
     Ok(BackupManifest {
         id: format!("{:016x}{:016x}", random_u64(), random_u64()),
@@ -102,8 +88,8 @@ pub(crate) async fn find_damage(
     parts: &[PartChecksum],
     earlier: &[StoredBackup],
     lost: &ChunkSet,
-) -> Result<Option<BackupDamage>, Error> {
-    let written = BackupPartReader::new(parts.iter().map(|part| folder.join(&part.name)).collect());
+) -> Result<Option<BackupDamage>> {
+    let written = BackupPartReader::new(folder, &file_names(parts));
     let runs = [written].into_iter().chain(earlier.iter().map(StoredBackup::read_entries));
     BackupDamage::find(spaces, EntryMerger::new(runs.collect())?, lost).await
 }
@@ -112,14 +98,10 @@ pub(crate) async fn find_damage(
 pub(crate) fn commit_contents(
     draft: PartialBackupGuard,
     known: BackupManifest,
-    contents: DraftContents,
-) -> Result<BackupManifest, Error> {
-    let DraftContents { totals, parts, packs, file_bytes, damage, incomplete_trees, sealed_signing_key } =
-        contents;
-    let ClusterDataTotals { keys, bytes, has_long_values } = totals;
-    let recovery_key = sealed_signing_key.as_deref().and_then(RecoveryKey::id_for).map(str::to_owned);
-    let names =
-        |files: &[PartChecksum]| -> Vec<String> { files.iter().map(|file| file.name.clone()).collect() };
+    (ClusterDataTotals { keys, bytes, has_long_values }, parts): (ClusterDataTotals, Vec<PartChecksum>),
+    (file_bytes, packs): (Option<u64>, Vec<PartChecksum>),
+    sealed_signing_key: Option<&str>,
+) -> Result<BackupManifest> {
     let manifest = BackupManifest {
         format: match file_bytes {
             _ if has_long_values => FORMAT_LONG_VALUES,
@@ -127,13 +109,11 @@ pub(crate) fn commit_contents(
             Some(_) => FORMAT_WITH_FILES,
             None => FORMAT,
         },
-        missing_trees: incomplete_trees,
         keys,
         bytes,
-        parts: names(&parts),
-        files: file_bytes.map(|bytes| BackupFileContents { bytes, packs: names(&packs) }),
-        damage,
-        recovery_key,
+        parts: file_names(&parts),
+        files: file_bytes.map(|bytes| BackupFileContents { bytes, packs: file_names(&packs) }),
+        recovery_key: sealed_signing_key.and_then(RecoveryKey::id_for).map(str::to_owned),
         ..known
     };
     draft.commit_backup(&manifest, [parts, packs].concat())?;

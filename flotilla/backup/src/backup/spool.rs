@@ -2,7 +2,7 @@
 //!
 //! The file is unlinked, so it disappears however the process exits.
 
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::merge::{EntryMerger, PeekableEntries, SortedEntrySource};
 use common::btree::CollectBTree;
 use key_files::backup_entry::{BackupEntryOrTombstone, Encodable, EntrySortKey};
@@ -44,7 +44,7 @@ pub(crate) struct EntrySpool<T> {
     of: PhantomData<T>,
 }
 
-fn spool_failure(folder: &Path, error: &io::Error) -> Error {
+fn spool_failure(folder: &Path, error: impl std::fmt::Display) -> Error {
     Error::Failed(format!("cannot keep what was copied in a temporary file in {}: {error}", folder.display()))
 }
 
@@ -53,8 +53,8 @@ impl<T: Encodable> EntrySpool<T> {
     ///
     /// # Errors
     /// If the file cannot be created.
-    pub(crate) fn new(folder: &Path) -> Result<Self, Error> {
-        let file = tempfile::tempfile_in(folder).map_err(|error| spool_failure(folder, &error))?;
+    pub(crate) fn new(folder: &Path) -> Result<Self> {
+        let file = tempfile::tempfile_in(folder).map_err(|error| spool_failure(folder, error))?;
         let file = BufWriter::with_capacity(WRITE_BYTES, file);
         Ok(Self {
             file,
@@ -73,7 +73,7 @@ impl<T: Encodable> EntrySpool<T> {
     ///
     /// # Errors
     /// If the write fails.
-    pub(crate) fn add_entry(&mut self, place: EntrySortKey, held: Option<T>) -> Result<(), Error> {
+    pub(crate) fn add_entry(&mut self, place: EntrySortKey, held: Option<T>) -> Result<()> {
         let (start, begins_run) = (self.bytes, self.last.as_ref().is_none_or(|last| *last >= place));
         if begins_run {
             self.runs.push(start);
@@ -83,7 +83,7 @@ impl<T: Encodable> EntrySpool<T> {
         }
         let entry = BackupEntryOrTombstone { place, held };
         self.bytes +=
-            entry.write_entry(&mut self.file).map_err(|error| spool_failure(&self.folder, &error))?;
+            entry.write_entry(&mut self.file).map_err(|error| spool_failure(&self.folder, error))?;
         match self.extents.last_mut() {
             Some((space, extent)) if *space == entry.place.space && !begins_run => extent.end = self.bytes,
             _ => {
@@ -103,7 +103,7 @@ impl<T: Encodable> EntrySpool<T> {
     }
 
     /// Frees the disk space of all entries, except the current ones of the shards to keep.
-    pub(crate) fn retain_shards(&mut self, keeps: &dyn Fn(u32) -> bool) -> Result<(), Error> {
+    pub(crate) fn retain_shards(&mut self, keeps: &dyn Fn(u32) -> bool) -> Result<()> {
         let mut kept = Self::new(&self.folder)?;
         if self.shards.iter().copied().any(keeps) {
             let mut entries = self.read_sorted()?;
@@ -121,52 +121,39 @@ impl<T: Encodable> EntrySpool<T> {
     ///
     /// # Errors
     /// If the disk fails.
-    pub(crate) fn read_sorted(&mut self) -> Result<PeekableEntries<EntryMerger<SpoolRunReader<T>>>, Error> {
-        self.read_spaces(|_| true)
+    pub(crate) fn read_sorted(&mut self) -> Result<PeekableEntries<EntryMerger<SpoolRunReader<T>>>> {
+        PeekableEntries::new(self.merge_runs(|_| true)?)
     }
 
-    /// As [`read_sorted`](Self::read_sorted), but skips most entries of the spaces that are not wanted. The caller must ignore the
-    /// rest of them, which may be outdated.
-    pub(crate) fn read_spaces(
-        &mut self,
-        is_wanted: impl Fn(u32) -> bool,
-    ) -> Result<PeekableEntries<EntryMerger<SpoolRunReader<T>>>, Error> {
-        PeekableEntries::new(self.merge_runs(is_wanted)?)
-    }
-
-    /// As [`read_spaces`](Self::read_spaces), with the deletions.
+    /// As [`read_sorted`](Self::read_sorted), with the deletions. It skips most entries of the spaces that are not wanted. The caller
+    /// must ignore the rest of them, which may be outdated.
     pub(crate) fn read_changes(
         &mut self,
         is_wanted: impl Fn(u32) -> bool,
-    ) -> Result<PeekableEntries<SpooledChanges<T>>, Error> {
+    ) -> Result<PeekableEntries<SpooledChanges<T>>> {
         PeekableEntries::new(SpooledChanges(self.merge_runs(is_wanted)?))
     }
 
-    fn merge_runs(
-        &mut self,
-        is_wanted: impl Fn(u32) -> bool,
-    ) -> Result<EntryMerger<SpoolRunReader<T>>, Error> {
+    fn merge_runs(&mut self, is_wanted: impl Fn(u32) -> bool) -> Result<EntryMerger<SpoolRunReader<T>>> {
         let skipped = self.extents.iter().filter(|(space, _)| !is_wanted(*space));
         let gaps = Arc::new(skipped.map(|(_, extent)| (extent.start, extent.end)).collect_map());
         let file = self.file.flush().and_then(|()| self.file.get_ref().try_clone());
         let (file, cleared) = (
-            Arc::new(file.map_err(|error| spool_failure(&self.folder, &error))?),
+            Arc::new(file.map_err(|error| spool_failure(&self.folder, error))?),
             Arc::new(self.cleared.clone()),
         );
-        let ends = self.runs.iter().skip(1).copied().chain([self.bytes]);
-        let runs = self.runs.iter().zip(ends).enumerate().map(|(number, (&at, end))| SpoolRunReader {
+        let end_of = |number| self.runs.get(number + 1).copied().unwrap_or(self.bytes);
+        let runs = self.runs.iter().enumerate().map(|(number, &at)| SpoolRunReader {
             bytes: BufReader::with_capacity(
                 READ_BYTES.min(ALL_READ_BYTES / self.runs.len()),
-                FileRangeReader { file: file.clone(), at, end, gaps: gaps.clone() },
+                FileRangeReader { file: file.clone(), at, end: end_of(number), gaps: gaps.clone() },
             ),
             folder: self.folder.clone(),
             number,
             cleared: cleared.clone(),
             of: PhantomData,
         });
-        let mut runs: Vec<SpoolRunReader<T>> = runs.collect();
-        runs.reverse();
-        EntryMerger::new(runs)
+        EntryMerger::new(runs.rev().collect())
     }
 }
 
@@ -176,7 +163,7 @@ pub(crate) struct SpooledChanges<T: Encodable>(EntryMerger<SpoolRunReader<T>>);
 impl<T: Encodable> SortedEntrySource for SpooledChanges<T> {
     type Held = Option<T>;
 
-    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<Option<T>>>, Error> {
+    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<Option<T>>>> {
         Ok(self.0.next()?.map(|entry| BackupEntryOrTombstone { place: entry.place, held: Some(entry.held) }))
     }
 }
@@ -216,11 +203,10 @@ pub(crate) struct SpoolRunReader<T> {
 impl<T: Encodable> SortedEntrySource for SpoolRunReader<T> {
     type Held = T;
 
-    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<T>>, Error> {
+    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<T>>> {
         loop {
-            let entry: Option<BackupEntryOrTombstone<T>> =
-                BackupEntryOrTombstone::read_entry(&mut self.bytes)
-                    .map_err(|why| spool_failure(&self.folder, &io::Error::other(why)))?;
+            let entry = BackupEntryOrTombstone::read_entry(&mut self.bytes)
+                .map_err(|why| spool_failure(&self.folder, why))?;
             let is_void = |entry: &BackupEntryOrTombstone<T>| {
                 self.cleared.get(&entry.place.shard).is_some_and(|since| self.number < *since)
             };
@@ -245,8 +231,9 @@ mod tests {
             let value = vec![number; if space == 0 { READ_BYTES } else { 1 }];
             spool.add_entry(EntrySortKey { shard, space, ..EntrySortKey::default() }, Some(value)).unwrap();
         }
-        let mut entries = spool.read_spaces(|space| space == 1).unwrap();
-        let values = std::iter::from_fn(|| entries.next_if(|_| true).unwrap()).map(|(_, value)| value[0]);
+        let mut entries = spool.read_changes(|space| space == 1).unwrap();
+        let values =
+            std::iter::from_fn(|| entries.next_if(|_| true).unwrap()).map(|(_, value)| value.unwrap()[0]);
         assert_eq!(Vec::from_iter(values), [5, 4]);
     }
 }

@@ -1,7 +1,7 @@
 //! Requests to `/v1/services/chunks`. All are idempotent and any node serves them, so a failed one is repeated at the next node.
 
 use super::connector::Context;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use bytes::Bytes;
 use client::any_node::FailureKind::{Refused, Unavailable, Unreachable};
 use client::any_node::{
@@ -31,7 +31,6 @@ const RETRY_TIME: Duration = Duration::from_secs(15);
 pub(crate) struct ChunkClient {
     http: reqwest::Client,
     credentials: Credentials,
-    /// The seeds first, since the others may be unreachable from here.
     nodes: AnyNode,
     /// Whether a chunk whose nodes are down counts as lost.
     skips_unavailable: bool,
@@ -40,11 +39,9 @@ pub(crate) struct ChunkClient {
 }
 
 impl ChunkClient {
-    pub(crate) async fn new(client: &Client, context: &Context) -> Result<Self, Error> {
-        let client::Config { seeds: mut nodes, credentials, .. } =
-            context.connector.client_config(ATTEMPT_TIMEOUT)?;
-        let others = client.cluster().await?.nodes.into_iter().map(|node| node.http);
-        nodes.extend(others.filter(|node| !nodes.contains(node)).collect::<Vec<_>>());
+    pub(crate) async fn new(client: &Client, context: &Context) -> Result<Self> {
+        let credentials = context.connector.client_config(ATTEMPT_TIMEOUT)?.credentials;
+        let nodes = context.node_addresses(client.cluster().await?)?;
         let http = credentials.http().connect_timeout(CONNECT_TIMEOUT).timeout(ATTEMPT_TIMEOUT).build();
         let http = http.map_err(|error| Error::Failed(format!("cannot make HTTP requests: {error}")))?;
         let nodes = context.connector.ready_node_first(&http, nodes, CONNECT_TIMEOUT).await;
@@ -74,8 +71,10 @@ impl ChunkClient {
     }
 
     /// Stores one chunk durably. The blob's record must exist.
-    pub(crate) async fn restore_chunk(&self, blob: BlobId, number: u32, data: Bytes) -> Result<(), String> {
-        self.send(Method::PUT, &format!("blobs/{blob}/{number}"), data).await.map(drop)
+    pub(crate) async fn restore_chunk(&self, blob: BlobId, number: u32, data: Bytes) -> Result<()> {
+        let sent = self.send(Method::PUT, &format!("blobs/{blob}/{number}"), data).await;
+        sent.map(drop)
+            .map_err(|why| Error::Failed(format!("cannot restore chunk {number} of blob {blob}: {why}")))
     }
 
     /// Keeps the chunks of deleted files for `ttl`; zero ends the hold.

@@ -1,13 +1,16 @@
 //! How an operation reaches a cluster. The caller owns the addresses, the credentials, and the advice for when they are wrong.
 
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::observer::Observer;
-use client::Client;
+use client::{Client, ClusterTopology};
 use futures_util::future::LocalBoxFuture;
 use reqwest::Method;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The timeout of a request for which the options have none. It is long because a node may be starting.
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What every operation on a running cluster needs from its caller.
 #[derive(Clone)]
@@ -16,10 +19,46 @@ pub struct Context {
     pub connector: Arc<dyn Connector>,
     /// Receives progress, warnings and questions.
     pub observer: Arc<dyn Observer>,
+    pub(super) options: AdminOptions,
+    pub(crate) fence: Option<Arc<dyn ChangeFence>>,
+}
+
+/// Decides whether a command may still change the controller's map.
+pub(crate) trait ChangeFence: Send + Sync {
+    fn check(&self) -> LocalBoxFuture<'_, Result<()>>;
+}
+
+impl Context {
+    /// Its admin calls go to the seeds.
+    pub fn new(connector: Arc<dyn Connector>, observer: Arc<dyn Observer>) -> Self {
+        let options = AdminOptions { nodes: None, timeout: DEFAULT_TIMEOUT, expected_epoch: None };
+        Self { connector, observer, options, fence: None }
+    }
+
+    pub(crate) fn with_options(&self, options: AdminOptions) -> Self {
+        Self { options, ..self.clone() }
+    }
+
+    /// Its admin calls try only these `nodes`, if any are given.
+    pub(crate) fn with_timeout(&self, timeout: Duration, nodes: Option<Vec<String>>) -> Self {
+        self.with_options(AdminOptions { nodes, timeout, expected_epoch: None })
+    }
+
+    /// For reads, and for the changes that follow the first.
+    pub(crate) fn without_expected_epoch(&self) -> Self {
+        self.with_options(AdminOptions { expected_epoch: None, ..self.options.clone() })
+    }
+
+    /// The seeds come first, since the others may be unreachable from here.
+    pub(crate) fn node_addresses(&self, cluster: ClusterTopology) -> Result<Vec<String>> {
+        let seeds = self.connector.client_config(DEFAULT_TIMEOUT)?.seeds;
+        let others = cluster.nodes.into_iter().map(|node| node.http).filter(|node| !seeds.contains(node));
+        Ok(seeds.iter().cloned().chain(others).collect())
+    }
 }
 
 /// A client that no limit or access mode applies to, and that an offline cluster serves: it has an admin's token, or else nodes believe its marks.
-pub(crate) async fn connect_unlimited(context: &Context, timeout: Duration) -> Result<Client, Error> {
+pub(crate) async fn connect_unlimited(context: &Context, timeout: Duration) -> Result<Client> {
     let credentials = context
         .connector
         .connect(timeout)
@@ -37,10 +76,10 @@ pub(crate) async fn connect_unlimited(context: &Context, timeout: Duration) -> R
 /// Reaches one cluster.
 pub trait Connector: Send + Sync {
     /// The seeds, the credentials and the other settings of a client with the deadline `timeout`.
-    fn client_config(&self, timeout: Duration) -> Result<client::Config, Error>;
+    fn client_config(&self, timeout: Duration) -> Result<client::Config>;
 
     /// Connects such a client.
-    fn connect(&self, timeout: Duration) -> LocalBoxFuture<'_, Result<Client, Error>>;
+    fn connect(&self, timeout: Duration) -> LocalBoxFuture<'_, Result<Client>>;
 
     /// `nodes` with a ready one in front, if one answers within `timeout`.
     fn ready_node_first<'a>(
@@ -55,10 +94,10 @@ pub trait Connector: Send + Sync {
         &'a self,
         options: &'a AdminOptions,
         call: &'a AdminCall,
-    ) -> LocalBoxFuture<'a, Result<AdminReply, Error>>;
+    ) -> LocalBoxFuture<'a, Result<AdminReply>>;
 
     /// Waits until the first reachable node has the controller's latest map, and returns its epoch.
-    fn fetch_latest_epoch<'a>(&'a self, options: &'a AdminOptions) -> LocalBoxFuture<'a, Result<u64, Error>>;
+    fn fetch_latest_epoch<'a>(&'a self, options: &'a AdminOptions) -> LocalBoxFuture<'a, Result<u64>>;
 }
 
 /// How calls of admin routes are sent.
@@ -88,26 +127,21 @@ pub struct AdminCall {
 pub enum AdminReply {
     /// The body of a successful response.
     Success(String),
-    /// The node's release lacks the route.
-    UnknownRoute(Error),
-    /// The call needs a finished upgrade.
-    LevelTooLow(Error),
+    /// The node's release lacks the route, or the call needs a finished upgrade.
+    Unsupported(Error),
 }
 
 impl AdminCall {
-    pub(crate) fn get(path: impl Into<String>) -> Self {
-        Self { method: Method::GET, path: path.into(), parameter: None, body: None }
+    pub(crate) fn new(method: Method, path: &str, body: Option<Value>) -> Self {
+        Self { method, path: path.to_owned(), parameter: None, body }
     }
+}
 
-    pub(crate) fn post(path: impl Into<String>, body: Value) -> Self {
-        Self { method: Method::POST, body: Some(body), ..Self::get(path) }
-    }
-
-    pub(crate) fn put(path: impl Into<String>, body: Value) -> Self {
-        Self { method: Method::PUT, body: Some(body), ..Self::get(path) }
-    }
-
-    pub(crate) fn delete(path: impl Into<String>) -> Self {
-        Self { method: Method::DELETE, ..Self::get(path) }
+impl AdminReply {
+    pub(super) fn into_body(self) -> Result<String> {
+        match self {
+            Self::Success(body) => Ok(body),
+            Self::Unsupported(error) => Err(error),
+        }
     }
 }

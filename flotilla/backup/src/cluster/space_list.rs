@@ -3,10 +3,9 @@
 //! The controller knows their names and limits, and the groups know which may hold keys. If the two differ, a change is in
 //! progress and neither is trusted.
 
-use super::admin::AdminClient;
-use super::connector::{AdminCall, Context};
+use super::connector::Context;
 use crate::automation::pauses::fetch_pauses;
-use crate::error::{BackupCopyError, Error};
+use crate::error::{BackupCopyError, Error, Result};
 use client::Client;
 use common::btree::CollectBTree;
 use futures_util::future::join_all;
@@ -45,21 +44,20 @@ impl<'a> SpaceListFetcher<'a> {
                 "the controller does not answer: the backup has the spaces as the nodes last knew them",
             );
         }
-        let epochs = node_addresses(client, self.context).await?.into_iter().map(|node| async {
-            let asking = AdminClient::for_nodes(self.context, vec![node], NODE_TIMEOUT);
+        let epochs = self.context.node_addresses(client.cluster().await?)?.into_iter().map(|node| async {
+            let asking = self.context.with_timeout(NODE_TIMEOUT, Some(vec![node]));
             let map = asking.fetch_map().await.ok()?;
             Some((map.shard_map.epoch, asking))
         });
         let latest = join_all(epochs).await.into_iter().flatten().max_by_key(|(epoch, _)| *epoch);
         let (_, asking) =
             latest.ok_or_else(|| BackupCopyError::Transient("no node lists the spaces".to_owned()))?;
-        let listed = asking.fetch::<SpacesJson>(AdminCall::get("/v1/spaces")).await;
+        let listed = asking.get::<SpacesJson>("/v1/spaces").await;
         Ok(listed.map_err(|failure| BackupCopyError::Transient(failure.to_string()))?.spaces)
     }
 }
 
-/// The current spaces, from the first node that confirms it is up to date. The seeds come first,
-/// since the others may be unreachable from here.
+/// The current spaces, from the first node that confirms it is up to date.
 ///
 /// # Errors
 /// If no node is up to date.
@@ -67,7 +65,7 @@ pub(crate) async fn fetch_latest_spaces(
     client: &Client,
     context: &Context,
 ) -> Result<Vec<SpaceJson>, BackupCopyError> {
-    let mut nodes = node_addresses(client, context).await?;
+    let mut nodes = context.node_addresses(client.cluster().await?)?;
     let mut why = String::new();
     for _ in 0..nodes.len() {
         match fetch_spaces_from(context, nodes.clone()).await {
@@ -81,14 +79,14 @@ pub(crate) async fn fetch_latest_spaces(
 
 /// Fails while a restore loads the whole cluster. Restore points go on during any other, which is one more writer to them: an undo
 /// of one dataset must not leave all others without points.
-pub(crate) async fn check_online(context: &Context, spaces: &[SpaceJson]) -> Result<(), Error> {
+pub(crate) async fn check_online(context: &Context, spaces: &[SpaceJson]) -> Result<()> {
     let Err(unfinished) = check_no_restore(spaces) else { return Ok(()) };
-    let pauses = fetch_pauses(&AdminClient::new(context, CONTROLLER_TIMEOUT)).await?;
+    let pauses = fetch_pauses(&context.with_timeout(CONTROLLER_TIMEOUT, None)).await?;
     if pauses.contains(proto::CLIENTS_PAUSE) { Err(unfinished) } else { Ok(()) }
 }
 
 /// Fails during a restore, when the data is incomplete.
-pub(crate) fn check_no_restore(spaces: &[SpaceJson]) -> Result<(), Error> {
+pub(crate) fn check_no_restore(spaces: &[SpaceJson]) -> Result<()> {
     if spaces.iter().any(|space| space.name == RESTORE_SPACE) {
         return Err(Error::Failed(format!(
             "a restore is under way here, or was interrupted: let it finish, or remove the space {RESTORE_SPACE}, which abandons it \
@@ -98,18 +96,11 @@ pub(crate) fn check_no_restore(spaces: &[SpaceJson]) -> Result<(), Error> {
     Ok(())
 }
 
-async fn node_addresses(client: &Client, context: &Context) -> Result<Vec<String>, BackupCopyError> {
-    let mut nodes = context.connector.client_config(NODE_TIMEOUT)?.seeds;
-    let others = client.cluster().await?.nodes.into_iter().map(|node| node.http);
-    nodes.extend(others.filter(|node| !nodes.contains(node)).collect::<Vec<_>>());
-    Ok(nodes)
-}
-
 /// The spaces according to the first reachable of `nodes`.
-async fn fetch_spaces_from(context: &Context, nodes: Vec<String>) -> Result<Vec<SpaceJson>, Error> {
-    let asking = AdminClient::for_nodes(context, nodes, NODE_TIMEOUT);
+async fn fetch_spaces_from(context: &Context, nodes: Vec<String>) -> Result<Vec<SpaceJson>> {
+    let asking = context.with_timeout(NODE_TIMEOUT, Some(nodes));
     let latest = asking.fetch_latest_epoch().await?;
-    let SpacesJson { epoch, spaces } = asking.fetch(AdminCall::get("/v1/spaces")).await?;
+    let SpacesJson { epoch, spaces } = asking.get("/v1/spaces").await?;
     match epoch >= latest {
         true => Ok(spaces),
         false => Err(Error::Failed(format!("a node reports epoch {epoch}, the controller is at {latest}"))),

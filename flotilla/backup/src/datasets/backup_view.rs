@@ -6,11 +6,10 @@
 use super::chunk_index::ChunkIndex;
 use super::record_file::{KeyedRecord, RecordRun, RecordWriter, decode_value, encode_value};
 use super::selector::{KeyFilter, SelectorSet};
-use super::sorted_items::from_stored_expiry;
 use super::sorter::{RecordSorter, SortedTable};
 use super::space_roles::describe_space_rules;
 use crate::check::verify_backups;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::manifest::{BackupManifest, StoredBackup, merge_chain};
 use crate::format::merge::SortedEntrySource;
 use crate::observer::{Observer, Stage};
@@ -22,8 +21,9 @@ use common::btree::CollectBTree;
 use futures_util::{TryFutureExt, TryStreamExt, stream};
 use key_files::backup_entry::{BackupEntryOrTombstone, BackupKeyExpiry, KeyOrSequenceValue};
 use service_host::chunks::Blob;
+use service_host::dataset::Expiry;
 use service_host::dataset::{DataFuture, DataStream, DataView, ViewRecord, ViewTime};
-use service_host::{CLOCK_KEY, CLOCK_SPACE, cluster_time_of_backup_ms};
+use service_host::{CLOCK_KEY, CLOCK_SPACE};
 use std::collections::BTreeMap;
 use tokio::task::coop::consume_budget;
 
@@ -51,11 +51,7 @@ impl BackupView {
     ///
     /// # Errors
     /// If the chain is broken or damaged, or the passphrase does not fit.
-    pub async fn open(
-        folder: &BackupPath,
-        selectors: &SelectorSet,
-        observer: &dyn Observer,
-    ) -> Result<Self, Error> {
+    pub async fn open(folder: &BackupPath, selectors: &SelectorSet, observer: &dyn Observer) -> Result<Self> {
         Self::from_chain(open_named_backup(folder, observer)?.lock_with_ancestors()?, selectors, observer)
             .await
     }
@@ -65,7 +61,7 @@ impl BackupView {
         chain: Vec<StoredBackup>,
         selectors: &SelectorSet,
         observer: &dyn Observer,
-    ) -> Result<Self, Error> {
+    ) -> Result<Self> {
         let filter = selectors.key_filter()?;
         verify_backups(&chain, false, observer).await?;
         let manifest = &chain[0].manifest;
@@ -75,12 +71,10 @@ impl BackupView {
         }
         let (keys, values) = copy_needed_keys(&chain, &filter, observer).await?;
         let space_ids = manifest.spaces.iter().map(|space| (space.name.clone(), space.id)).collect_map();
-        let (unix_ms, chunks) = (manifest.taken_ms, ChunkIndex::new(&chain));
+        let chunks = ChunkIndex::new(&chain);
         let mut view = Self { chain, space_ids, time: ViewTime::default(), keys, values, chunks };
         let clock = view.get(CLOCK_SPACE, CLOCK_KEY.as_bytes()).await?;
-        let cluster_ms =
-            clock.map_or(unix_ms, |it| cluster_time_of_backup_ms(&it.value, unix_ms).unwrap_or(unix_ms));
-        view.time = ViewTime { unix_ms, cluster_ms };
+        view.time = view.manifest().time_by(clock.as_ref().map(|it| &it.value[..]));
         Ok(view)
     }
 
@@ -95,7 +89,7 @@ impl BackupView {
     }
 
     /// Fails unless all chunks of these blobs are present and intact.
-    pub(crate) async fn verify_blobs(&self, blobs: &[Blob]) -> Result<(), Error> {
+    pub(crate) async fn verify_blobs(&self, blobs: &[Blob]) -> Result<()> {
         for blob in blobs {
             for number in 0..blob.chunk_count() {
                 self.chunks.read_chunk(*blob, number).await?;
@@ -104,14 +98,18 @@ impl BackupView {
         Ok(())
     }
 
-    fn load_record(&self, (key, location): KeyedRecord) -> Result<ViewRecord, Error> {
+    fn load_record(&self, (key, location): KeyedRecord) -> Result<ViewRecord> {
         let ValueLocation { offset, length, version, expiry } = decode_value(&location)?;
         let value = self.values.read_bytes(offset, length)?.into();
         Ok(ViewRecord {
             key: key[size_of::<u32>()..].to_vec(),
             value,
             version,
-            expiry: from_stored_expiry(expiry),
+            expiry: match expiry {
+                BackupKeyExpiry::Forever => Expiry::Never,
+                BackupKeyExpiry::Until(unix_ms) => Expiry::At(unix_ms),
+                BackupKeyExpiry::Lease(ttl_ms) => Expiry::Lease(ttl_ms),
+            },
         })
     }
 }
@@ -170,7 +168,7 @@ async fn copy_needed_keys(
     chain: &[StoredBackup],
     filter: &KeyFilter,
     observer: &dyn Observer,
-) -> Result<(SortedTable, RecordRun), Error> {
+) -> Result<(SortedTable, RecordRun)> {
     let manifest = &chain[0].manifest;
     let spaces = manifest.spaces.iter().map(|space| (space.id, space.name.as_str())).collect_map();
     let progress = observer.begin_stage(Stage::ReadKeys(manifest.keys));

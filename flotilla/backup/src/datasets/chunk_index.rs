@@ -4,7 +4,7 @@
 //! pack in each backup, whose headers are then read once. The format does not promise that order, so a miss searches the other packs.
 //! Memory grows by some 70 bytes for each chunk of a searched pack.
 
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::manifest::StoredBackup;
 use crate::format::packs::PackReader;
 use crate::format::parts::corruption_error;
@@ -33,7 +33,7 @@ struct IndexedPack {
     path: BackupPath,
     first_chunk: OnceCell<Option<ChunkKey>>,
     /// A pack's damage matters only to the chunks that are found nowhere.
-    search: OnceCell<Result<(), Error>>,
+    search: OnceCell<Result<()>>,
 }
 
 impl ChunkIndex {
@@ -53,7 +53,7 @@ impl ChunkIndex {
     }
 
     /// Verifies the chunk's checksum and length.
-    pub(super) async fn read_chunk(&self, blob: Blob, number: u32) -> Result<Bytes, Error> {
+    pub(super) async fn read_chunk(&self, blob: Blob, number: u32) -> Result<Bytes> {
         let (pack, offset) = self.locate_chunk((blob.id, number)).await?;
         let (path, range) = (&self.packs[pack].path, blob.chunk_range(number));
         let mut reader = PackReader::open_at(path.clone(), offset)?;
@@ -71,7 +71,7 @@ impl ChunkIndex {
         self.packs.iter().filter(|pack| pack.search.get().is_some()).count()
     }
 
-    async fn locate_chunk(&self, chunk: ChunkKey) -> Result<(usize, u64), Error> {
+    async fn locate_chunk(&self, chunk: ChunkKey) -> Result<(usize, u64)> {
         let likely = self.backups.iter().map(|packs| {
             let later = &self.packs[packs.start + 1..packs.end];
             packs.start + later.partition_point(|pack| pack.first_chunk().is_some_and(|first| first <= chunk))
@@ -89,7 +89,7 @@ impl ChunkIndex {
         Err(Error::Failed(format!("the backup lacks chunk {number} of blob {blob}{cause}")))
     }
 
-    fn search_pack(&self, pack: usize) -> Result<(), Error> {
+    fn search_pack(&self, pack: usize) -> Result<()> {
         let (mut reader, mut offset) = (PackReader::open(self.packs[pack].path.clone())?, 0);
         while let Some(header) = reader.next_header()? {
             self.locations.borrow_mut().entry((header.blob, header.number)).or_insert((pack, offset));

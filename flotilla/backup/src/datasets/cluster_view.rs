@@ -1,11 +1,10 @@
 //! Reads a running cluster as a [`DataView`]. It must write nothing, because a dry run uses it.
 
 use super::space_roles::{SpaceRoles, describe_space_rules};
-use crate::cluster::admin::fetch_level;
 use crate::cluster::chunk_client::ChunkClient;
 use crate::cluster::connector::Context;
 use crate::cluster::space_list::fetch_latest_spaces;
-use crate::error::Error;
+use crate::error::Result;
 use bytes::Bytes;
 use client::{Client, Consistency, Range, Scan};
 use futures_util::future::try_join_all;
@@ -36,12 +35,12 @@ pub(crate) struct ClusterView {
 }
 
 impl ClusterView {
-    pub(crate) async fn open(client: &Client, context: &Context, roles: SpaceRoles) -> Result<Self, Error> {
+    pub(crate) async fn open(client: &Client, context: &Context, roles: SpaceRoles) -> Result<Self> {
         Ok(Self {
             client: client.with_consistency(Consistency::Linearizable),
             chunks: ChunkClient::new(client, context).await?,
             spaces: fetch_latest_spaces(client, context).await?,
-            level: fetch_level(context).await?,
+            level: context.fetch_level().await?,
             roles,
             time: peek_time(client).await?,
             damaged_blobs: OnceCell::new(),
@@ -158,7 +157,7 @@ impl DataView for ClusterView {
 }
 
 /// The cluster's time, or this machine's if the cluster has not used its clock: asking for the time would start that, which writes.
-pub(crate) async fn peek_time(client: &Client) -> Result<ViewTime, Error> {
+pub(crate) async fn peek_time(client: &Client) -> Result<ViewTime> {
     if missing_space_as_empty(client.space(CLOCK_SPACE).get(CLOCK_KEY).await)?.is_none() {
         let now_ms = SystemClock.now_ms();
         return Ok(ViewTime { unix_ms: now_ms, cluster_ms: now_ms });

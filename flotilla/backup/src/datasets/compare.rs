@@ -2,8 +2,8 @@
 
 use super::expansion::DatasetPair;
 use super::record_file::{RecordReader, RecordRun, RecordWriter, decode_value, encode_value};
-use super::sorted_items::{SortedItems, StoredItem};
-use crate::error::Error;
+use super::sorted_items::SortedItems;
+use crate::error::{Error, Result};
 use common::units::format_bytes;
 use futures_util::{TryStreamExt, stream};
 use serde::Serialize;
@@ -99,26 +99,22 @@ impl ChangeCounts {
         self.changed.items + self.deleted.items > 0
     }
 
-    /// Counts an item, and returns it if it changes.
-    fn count_item<'a>(
-        &mut self,
-        change: &'a ItemChange,
-        is_repair: bool,
-        options: CompareOptions,
-    ) -> Option<&'a Item> {
+    /// Counts an item, and returns whether it changes.
+    fn count_item(&mut self, change: &ItemChange, is_repair: bool, options: CompareOptions) -> bool {
         let (count, item) = match (change.wanted.as_ref(), change.current.as_ref()) {
             (Some(wanted), Some(current))
                 if !is_repair && wanted.is_restored_in(current, options.expiry_shift_ms) =>
             {
                 self.unchanged.add_item(wanted);
-                return None;
+                return false;
             }
             (Some(wanted), Some(_)) => (&mut self.changed, wanted),
             (Some(wanted), None) => (&mut self.created, wanted),
-            (None, current) => (&mut self.deleted, current.filter(|_| options.deletes)?),
+            (None, Some(current)) if options.deletes => (&mut self.deleted, current),
+            (None, _) => return false,
         };
         count.add_item(item);
-        Some(item)
+        true
     }
 }
 
@@ -167,7 +163,7 @@ pub(crate) async fn compare_datasets(
     current: &dyn DataView,
     options: CompareOptions,
     on_item: &dyn Fn(),
-) -> Result<Comparison, Error> {
+) -> Result<Comparison> {
     let (mut file, mut datasets) = (RecordWriter::new()?, Vec::new());
     let views = (wanted, current);
     for pair in pairs {
@@ -203,7 +199,7 @@ async fn join_listings(
     (mut current_items, mut ephemerals): (SortedItems, EphemeralZnodes),
     options: CompareOptions,
     file: &mut RecordWriter,
-) -> Result<DatasetChanges, Error> {
+) -> Result<DatasetChanges> {
     let new_name = |item: &Item| item.name_at(&pair.source, &pair.destination);
     let (mut counts, mut current_contents) = (ChangeCounts::default(), 0);
     let (mut next_wanted, mut next_current) =
@@ -235,23 +231,19 @@ async fn join_listings(
             && ephemerals.skip_if_prevented(&change.name, change.wanted.is_none())
         {
             counts.skipped.add_item(item);
-        } else if counts.count_item(&change, is_repair, options).is_some() {
-            let ItemChange { name, wanted, current } = change;
-            file.append_record(
-                &name,
-                &encode_value(&(wanted.map(StoredItem::from), current.map(StoredItem::from)))?,
-            )?;
+        } else if counts.count_item(&change, is_repair, options) {
+            file.append_record(&change.name, &encode_value(&(change.wanted, change.current))?)?;
         }
     }
     let warning = ephemerals.describe_skipped(&pair.destination.dataset);
     Ok(DatasetChanges { pair, counts, current_contents, warning, changes: file.finish_run()? })
 }
 
-async fn read_change(mut records: RecordReader) -> Result<Option<(ItemChange, RecordReader)>, Error> {
+async fn read_change(mut records: RecordReader) -> Result<Option<(ItemChange, RecordReader)>> {
     consume_budget().await;
     let Some((name, sides)) = records.next_record()? else { return Ok(None) };
-    let (wanted, current): (Option<StoredItem>, Option<StoredItem>) = decode_value(&sides)?;
-    Ok(Some((ItemChange { name, wanted: wanted.map(Item::from), current: current.map(Item::from) }, records)))
+    let (wanted, current) = decode_value(&sides)?;
+    Ok(Some((ItemChange { name, wanted, current }, records)))
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! Turns selectors into the datasets that they mean, and refuses those that select nothing.
 
 use super::backup_view::BackupView;
-use super::kinds::{BUCKET, REDIS_DATABASE, SPACE, TOPIC, dataset_kinds, find_kind, find_kind_of};
+use super::kinds::{BUCKET, DatasetKinds, REDIS_DATABASE, SPACE, TOPIC};
 use super::ownership::{ApplicationRecords, name_in_application};
 use super::selector::{Selector, SelectorSet, whole_dataset};
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::observer::Observer;
 use applications::parse_application_name;
 use common::sort::SortIndirect;
@@ -92,17 +92,16 @@ pub(crate) async fn expand_selectors(
     wanted: &BackupView,
     current: &dyn DataView,
     observer: &dyn Observer,
-) -> Result<Vec<DatasetPair>, Error> {
+) -> Result<Vec<DatasetPair>> {
     let covers_files = wanted.manifest().covers_files();
-    RestoreExpander { kinds: dataset_kinds(), wanted, covers_files, current, observer }.expand_set(set).await
+    RestoreExpander { kinds: DatasetKinds::all(), wanted, covers_files, current, observer }
+        .expand_set(set)
+        .await
 }
 
 /// What the selectors name in any of the `views`, each once and under its own name.
-pub(crate) async fn find_datasets(
-    set: &SelectorSet,
-    views: &[&dyn DataView],
-) -> Result<Vec<DatasetPair>, Error> {
-    let (kinds, mut pairs) = (dataset_kinds(), Vec::new());
+pub(crate) async fn find_datasets(set: &SelectorSet, views: &[&dyn DataView]) -> Result<Vec<DatasetPair>> {
+    let (kinds, mut pairs) = (DatasetKinds::all(), Vec::new());
     for view in views {
         if set.selectors.is_empty() {
             pairs.extend(list_all(&kinds, *view).await?);
@@ -115,8 +114,8 @@ pub(crate) async fn find_datasets(
 }
 
 /// Refuses a selector that has no item in any of the `views`, which are backups.
-pub(crate) async fn require_items(set: &SelectorSet, views: &[&dyn DataView]) -> Result<(), Error> {
-    let kinds = dataset_kinds();
+pub(crate) async fn require_items(set: &SelectorSet, views: &[&dyn DataView]) -> Result<()> {
+    let kinds = DatasetKinds::all();
     for selector in &set.selectors {
         if !has_items(&kinds, selector, views).await? {
             let hint = suggest_names(&kinds, selector, views).await?;
@@ -127,7 +126,7 @@ pub(crate) async fn require_items(set: &SelectorSet, views: &[&dyn DataView]) ->
 }
 
 struct RestoreExpander<'a> {
-    kinds: Vec<Rc<dyn DatasetKind>>,
+    kinds: DatasetKinds,
     wanted: &'a dyn DataView,
     /// Whether `wanted` has all buckets and topics of its time.
     covers_files: bool,
@@ -136,7 +135,7 @@ struct RestoreExpander<'a> {
 }
 
 impl RestoreExpander<'_> {
-    async fn expand_set(&self, set: &SelectorSet) -> Result<Vec<DatasetPair>, Error> {
+    async fn expand_set(&self, set: &SelectorSet) -> Result<Vec<DatasetPair>> {
         let new_name = set.new_name.as_deref();
         if new_name.is_some()
             && set.selectors.first().is_none_or(|first| set.selectors.iter().any(|it| it != first))
@@ -161,7 +160,7 @@ impl RestoreExpander<'_> {
         remove_overlaps(pairs)
     }
 
-    async fn expand_everything(&self) -> Result<Vec<DatasetPair>, Error> {
+    async fn expand_everything(&self) -> Result<Vec<DatasetPair>> {
         let mut pairs = Vec::new();
         let all = [list_all(&self.kinds, self.wanted).await?, list_all(&self.kinds, self.current).await?];
         let moved = ApplicationRecords::read(self.wanted)
@@ -180,7 +179,7 @@ impl RestoreExpander<'_> {
             }
         }
         for (old, new) in moved {
-            let kind = find_kind(&self.kinds, REDIS_DATABASE)?.clone();
+            let kind = self.kinds.find(REDIS_DATABASE)?.clone();
             pairs.push(DatasetPair { kind, source: whole_dataset(old), destination: whole_dataset(new) });
         }
         self.spare_omitted_files(pairs).await
@@ -191,9 +190,9 @@ impl RestoreExpander<'_> {
         kind: &str,
         selection: &Selection,
         new_name: Option<&str>,
-    ) -> Result<DatasetPair, Error> {
+    ) -> Result<DatasetPair> {
         let mut pair =
-            DatasetPair::in_place(find_kind_of(&self.kinds, kind, &selection.dataset)?, selection.clone());
+            DatasetPair::in_place(self.kinds.find_for(kind, &selection.dataset)?, selection.clone());
         if let Some(name) = new_name {
             pair.rename_destination(name);
             pair.check_new_name().map_err(Error::Invalid)?;
@@ -206,7 +205,7 @@ impl RestoreExpander<'_> {
         }
     }
 
-    async fn expand_application(&self, name: &str, new_name: &str) -> Result<Vec<DatasetPair>, Error> {
+    async fn expand_application(&self, name: &str, new_name: &str) -> Result<Vec<DatasetPair>> {
         parse_application_name(new_name).map_err(Error::Invalid)?;
         let mut pairs = Vec::new();
         for (view, owner) in [(self.wanted, name), (self.current, new_name)] {
@@ -225,13 +224,13 @@ impl RestoreExpander<'_> {
     }
 
     /// The database that the application had goes to the one that it has, whatever their numbers.
-    async fn pair_databases(&self, name: &str, new_name: &str) -> Result<Option<DatasetPair>, Error> {
+    async fn pair_databases(&self, name: &str, new_name: &str) -> Result<Option<DatasetPair>> {
         let before = ApplicationRecords::read(self.wanted).await?;
         let source = before.database_of(name).map(whole_dataset);
         let destination =
             ApplicationRecords::read(self.current).await?.database_of(new_name).map(whole_dataset);
         let Some(selection) = source.as_ref().or(destination.as_ref()) else { return Ok(None) };
-        let pair = DatasetPair::in_place(find_kind(&self.kinds, REDIS_DATABASE)?, selection.clone());
+        let pair = DatasetPair::in_place(self.kinds.find(REDIS_DATABASE)?, selection.clone());
         let has_data = has_source_items(&pair, self.wanted).await?;
         match destination {
             // In the backup, that number has somebody else's data.
@@ -250,7 +249,7 @@ impl RestoreExpander<'_> {
     }
 
     /// Says so if the pair would put one application's Redis database back over that of its successor.
-    async fn describe_new_owner(&self, pair: &DatasetPair) -> Result<Option<String>, Error> {
+    async fn describe_new_owner(&self, pair: &DatasetPair) -> Result<Option<String>> {
         let database = &pair.destination.dataset;
         if pair.kind.name() != REDIS_DATABASE || pair.source.dataset != *database {
             return Ok(None);
@@ -265,7 +264,7 @@ impl RestoreExpander<'_> {
 
     /// A backup that may have left them out is no reason to change any. It may still bring a topic that the cluster lacks: those of
     /// level 2 have only a setting, and their messages in pub/sub's space.
-    async fn spare_omitted_files(&self, pairs: Vec<DatasetPair>) -> Result<Vec<DatasetPair>, Error> {
+    async fn spare_omitted_files(&self, pairs: Vec<DatasetPair>) -> Result<Vec<DatasetPair>> {
         if self.covers_files {
             return Ok(pairs);
         }
@@ -286,9 +285,9 @@ impl RestoreExpander<'_> {
     }
 }
 
-async fn list_all(kinds: &[Rc<dyn DatasetKind>], view: &dyn DataView) -> Result<Vec<DatasetPair>, Error> {
+async fn list_all(kinds: &DatasetKinds, view: &dyn DataView) -> Result<Vec<DatasetPair>> {
     let mut pairs = Vec::new();
-    for kind in kinds {
+    for kind in &kinds.0 {
         let names = kind.list_datasets(view).await?;
         pairs.extend(names.into_iter().map(|name| DatasetPair::in_place(kind, whole_dataset(name))));
     }
@@ -296,33 +295,29 @@ async fn list_all(kinds: &[Rc<dyn DatasetKind>], view: &dyn DataView) -> Result<
 }
 
 async fn list_owned(
-    kinds: &[Rc<dyn DatasetKind>],
+    kinds: &DatasetKinds,
     application: &str,
     view: &dyn DataView,
-) -> Result<Vec<DatasetPair>, Error> {
+) -> Result<Vec<DatasetPair>> {
     let (records, mut pairs) = (ApplicationRecords::read(view).await?, list_all(kinds, view).await?);
     pairs.retain(|pair| records.owns_dataset(application, pair.kind.name(), &pair.source.dataset));
     Ok(pairs)
 }
 
 async fn list_selected(
-    kinds: &[Rc<dyn DatasetKind>],
+    kinds: &DatasetKinds,
     selector: &Selector,
     view: &dyn DataView,
-) -> Result<Vec<DatasetPair>, Error> {
+) -> Result<Vec<DatasetPair>> {
     match selector {
         Selector::Dataset { kind, selection } => {
-            Ok(vec![DatasetPair::in_place(find_kind_of(kinds, kind, &selection.dataset)?, selection.clone())])
+            Ok(vec![DatasetPair::in_place(kinds.find_for(kind, &selection.dataset)?, selection.clone())])
         }
         Selector::Application(name) => list_owned(kinds, name, view).await,
     }
 }
 
-async fn has_items(
-    kinds: &[Rc<dyn DatasetKind>],
-    selector: &Selector,
-    views: &[&dyn DataView],
-) -> Result<bool, Error> {
+async fn has_items(kinds: &DatasetKinds, selector: &Selector, views: &[&dyn DataView]) -> Result<bool> {
     for view in views {
         for pair in list_selected(kinds, selector, *view).await? {
             if has_source_items(&pair, *view).await? {
@@ -333,16 +328,12 @@ async fn has_items(
     Ok(false)
 }
 
-async fn has_source_items(pair: &DatasetPair, view: &dyn DataView) -> Result<bool, Error> {
+async fn has_source_items(pair: &DatasetPair, view: &dyn DataView) -> Result<bool> {
     Ok(pair.kind.list_items(view, &pair.source).try_next().await?.is_some())
 }
 
 /// The end of a refusal: the names that are closest to an unknown one.
-async fn suggest_names(
-    kinds: &[Rc<dyn DatasetKind>],
-    selector: &Selector,
-    views: &[&dyn DataView],
-) -> Result<String, Error> {
+async fn suggest_names(kinds: &DatasetKinds, selector: &Selector, views: &[&dyn DataView]) -> Result<String> {
     let (Selector::Application(name) | Selector::Dataset { selection: Selection { dataset: name, .. }, .. }) =
         selector;
     let mut ranked = BTreeSet::new();
@@ -354,7 +345,7 @@ async fn suggest_names(
             return Ok(format!("; select the tree of that name with --tree {}", escape_line(name)));
         }
         let names = match selector {
-            Selector::Dataset { kind, .. } => find_kind(kinds, kind)?.list_datasets(*view).await?,
+            Selector::Dataset { kind, .. } => kinds.find(kind)?.list_datasets(*view).await?,
             Selector::Application(_) => ApplicationRecords::read(*view).await?.names(),
         };
         ranked.extend(names.into_iter().map(|other| (strsim::levenshtein(name, &other), other)));
@@ -367,7 +358,7 @@ async fn suggest_names(
 }
 
 /// Sorts the pairs, and drops each that another includes. Topics come last, because they rewrite checkpoints in spaces.
-fn remove_overlaps(mut pairs: Vec<DatasetPair>) -> Result<Vec<DatasetPair>, Error> {
+fn remove_overlaps(mut pairs: Vec<DatasetPair>) -> Result<Vec<DatasetPair>> {
     pairs.sort_indirect_by(|one, other| sort_key(one).cmp(&sort_key(other)));
     let mut disjoint: Vec<DatasetPair> = Vec::new();
     for pair in pairs {

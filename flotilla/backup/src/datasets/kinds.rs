@@ -1,7 +1,7 @@
 //! The kinds of datasets that this build has.
 
 use super::space_kind::SpaceKind;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use service_catalog::all_services;
 use service_host::dataset::DatasetKind;
 use std::collections::BTreeSet;
@@ -13,33 +13,31 @@ pub(crate) const BUCKET: &str = "bucket";
 pub(crate) const TOPIC: &str = "topic";
 
 /// Each kind once, though several services may declare it.
-pub(crate) fn dataset_kinds() -> Vec<Rc<dyn DatasetKind>> {
-    let (services, mut names) = (all_services(), BTreeSet::new());
-    let declared = services.iter().flat_map(|service| service.dataset_kinds_among(&services));
-    let mut kinds: Vec<Rc<dyn DatasetKind>> =
-        declared.filter(|kind| names.insert(kind.name())).map(Rc::from).collect();
-    // Trees belong to the state machine, so every build has them.
-    kinds.push(Rc::new(tree_restore::TreeDatasetKind));
-    kinds.push(Rc::new(SpaceKind::new(kinds.clone())));
-    kinds
-}
+#[derive(Clone)]
+pub(crate) struct DatasetKinds(pub(super) Vec<Rc<dyn DatasetKind>>);
 
-pub(super) fn find_kind<'a>(
-    kinds: &'a [Rc<dyn DatasetKind>],
-    name: &str,
-) -> Result<&'a Rc<dyn DatasetKind>, Error> {
-    let found = kinds.iter().find(|kind| kind.name() == name);
-    found.ok_or_else(|| {
-        Error::Invalid(format!("--{name} needs a service that this flotilla is built without"))
-    })
-}
+impl DatasetKinds {
+    pub(crate) fn all() -> Self {
+        let (services, mut names) = (all_services(), BTreeSet::new());
+        let declared = services.iter().flat_map(|service| service.dataset_kinds_among(&services));
+        let mut kinds = Self(declared.filter(|kind| names.insert(kind.name())).map(Rc::from).collect());
+        // Trees belong to the state machine, so every build has them.
+        kinds.0.push(Rc::new(tree_restore::TreeDatasetKind));
+        kinds.0.push(Rc::new(SpaceKind::new(kinds.clone())));
+        kinds
+    }
 
-/// As [`find_kind`], but a space whose layout has a kind of the same name gets that kind.
-pub(super) fn find_kind_of<'a>(
-    kinds: &'a [Rc<dyn DatasetKind>],
-    name: &str,
-    dataset: &str,
-) -> Result<&'a Rc<dyn DatasetKind>, Error> {
-    let own = kinds.iter().find(|kind| name == SPACE && kind.name() == dataset && kind.owns_space(dataset));
-    own.map_or_else(|| find_kind(kinds, name), Ok)
+    pub(super) fn find(&self, name: &str) -> Result<&Rc<dyn DatasetKind>> {
+        let found = self.0.iter().find(|kind| kind.name() == name);
+        found.ok_or_else(|| {
+            Error::Invalid(format!("--{name} needs a service that this flotilla is built without"))
+        })
+    }
+
+    /// As [`find`](Self::find), but a space whose layout has a kind of the same name gets that kind.
+    pub(super) fn find_for(&self, name: &str, dataset: &str) -> Result<&Rc<dyn DatasetKind>> {
+        let own =
+            self.0.iter().find(|kind| name == SPACE && kind.name() == dataset && kind.owns_space(dataset));
+        own.map_or_else(|| self.find(name), Ok)
+    }
 }

@@ -4,7 +4,7 @@
 //! application, so only each view's own records say whose it is.
 
 use super::kinds::{BUCKET, REDIS_DATABASE, SPACE, TOPIC};
-use crate::error::Error;
+use crate::error::{Error, Result};
 use access::APPLICATIONS_SPACE;
 use applications::{Application, ApplicationState, DIRECTORY_KEY};
 use common::terminal_escape::escape_line;
@@ -14,7 +14,7 @@ use service_host::dataset::DataView;
 pub(crate) struct ApplicationRecords(Vec<Application>);
 
 impl ApplicationRecords {
-    pub(crate) async fn read(view: &dyn DataView) -> Result<Self, Error> {
+    pub(crate) async fn read(view: &dyn DataView) -> Result<Self> {
         let Some(record) = view.get(APPLICATIONS_SPACE, DIRECTORY_KEY.as_bytes()).await? else {
             return Ok(Self(Vec::new()));
         };

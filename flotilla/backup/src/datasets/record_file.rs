@@ -1,6 +1,6 @@
 //! Unnamed temporary files of records. Any number of runs and readers share one descriptor.
 
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::merge::SortedEntrySource;
 use bincode::{Decode, Encode};
 use key_files::backup_entry::{BackupEntryOrTombstone, EntrySortKey};
@@ -24,7 +24,7 @@ pub(super) struct RecordWriter {
 }
 
 impl RecordWriter {
-    pub(super) fn new() -> Result<Self, Error> {
+    pub(super) fn new() -> Result<Self> {
         let file = Arc::new(tempfile::tempfile().map_err(temporary_file_failure)?);
         Ok(Self { file: BufWriter::with_capacity(WRITE_BYTES, file), open_run: 0..0 })
     }
@@ -35,12 +35,12 @@ impl RecordWriter {
     }
 
     /// Appends bytes without their length, for [`RecordRun::read_bytes`].
-    pub(super) fn append_bytes(&mut self, bytes: &[u8]) -> Result<(), Error> {
+    pub(super) fn append_bytes(&mut self, bytes: &[u8]) -> Result<()> {
         self.open_run.end += bytes.len() as u64;
         self.file.write_all(bytes).map_err(temporary_file_failure)
     }
 
-    pub(super) fn append_record(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error> {
+    pub(super) fn append_record(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         for field in [key, value] {
             self.append_bytes(&u32::try_from(field.len()).map_err(temporary_file_failure)?.to_le_bytes())?;
             self.append_bytes(field)?;
@@ -49,7 +49,7 @@ impl RecordWriter {
     }
 
     /// Returns what was appended since the last call.
-    pub(super) fn finish_run(&mut self) -> Result<RecordRun, Error> {
+    pub(super) fn finish_run(&mut self) -> Result<RecordRun> {
         self.file.flush().map_err(temporary_file_failure)?;
         let range = self.open_run.clone();
         self.open_run.start = range.end;
@@ -73,7 +73,7 @@ impl RecordRun {
         RecordReader(BufReader::new(Self { file: self.file.clone(), range: offset..self.range.end }))
     }
 
-    pub(super) fn read_bytes(&self, offset: u64, length: usize) -> Result<Vec<u8>, Error> {
+    pub(super) fn read_bytes(&self, offset: u64, length: usize) -> Result<Vec<u8>> {
         let mut bytes = vec![0; length];
         self.file.read_exact_at(&mut bytes, offset).map_err(temporary_file_failure)?;
         Ok(bytes)
@@ -93,14 +93,14 @@ impl Read for RecordRun {
 pub(super) struct RecordReader(BufReader<RecordRun>);
 
 impl RecordReader {
-    pub(super) fn next_record(&mut self) -> Result<Option<KeyedRecord>, Error> {
+    pub(super) fn next_record(&mut self) -> Result<Option<KeyedRecord>> {
         if self.0.fill_buf().map_err(temporary_file_failure)?.is_empty() {
             return Ok(None);
         }
         Ok(Some((self.read_field()?, self.read_field()?)))
     }
 
-    fn read_field(&mut self) -> Result<Vec<u8>, Error> {
+    fn read_field(&mut self) -> Result<Vec<u8>> {
         let mut length = [0; 4];
         self.0.read_exact(&mut length).map_err(temporary_file_failure)?;
         let mut field = vec![0; u32::from_le_bytes(length) as usize];
@@ -112,7 +112,7 @@ impl RecordReader {
 impl SortedEntrySource for RecordReader {
     type Held = Vec<u8>;
 
-    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<Vec<u8>>>, Error> {
+    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<Vec<u8>>>> {
         Ok(self.next_record()?.map(|(key, value)| BackupEntryOrTombstone {
             place: EntrySortKey { key, ..EntrySortKey::default() },
             held: Some(value),
@@ -121,11 +121,11 @@ impl SortedEntrySource for RecordReader {
 }
 
 /// Unlike `proto::encode`, it has no size limit: an item may name any number of blobs.
-pub(super) fn encode_value(value: &impl Encode) -> Result<Vec<u8>, Error> {
+pub(super) fn encode_value(value: &impl Encode) -> Result<Vec<u8>> {
     bincode::encode_to_vec(value, bincode::config::standard()).map_err(temporary_file_failure)
 }
 
-pub(super) fn decode_value<T: Decode<()>>(bytes: &[u8]) -> Result<T, Error> {
+pub(super) fn decode_value<T: Decode<()>>(bytes: &[u8]) -> Result<T> {
     Ok(bincode::decode_from_slice(bytes, bincode::config::standard()).map_err(temporary_file_failure)?.0)
 }
 

@@ -1,7 +1,7 @@
 //! What an operator selects, and which keys of a backup that takes.
 
-use super::kinds::{BUCKET, REDIS_DATABASE, SPACE, TOPIC, dataset_kinds, find_kind_of};
-use crate::error::Error;
+use super::kinds::{BUCKET, DatasetKinds, REDIS_DATABASE, SPACE, TOPIC};
+use crate::error::Result;
 use access::APPLICATIONS_SPACE;
 use applications::Application;
 use common::btree::CollectBTree;
@@ -51,8 +51,8 @@ pub struct SelectorSet {
 }
 
 impl SelectorSet {
-    pub(super) fn key_filter(&self) -> Result<KeyFilter, Error> {
-        let (kinds, mut readers) = (dataset_kinds(), Vec::new());
+    pub(super) fn key_filter(&self) -> Result<KeyFilter> {
+        let (kinds, mut readers) = (DatasetKinds::all(), Vec::new());
         let mut has_application = false;
         for selector in &self.selectors {
             let (kind, selection) = match selector {
@@ -62,14 +62,14 @@ impl SelectorSet {
                     (SPACE, whole_dataset(Application::new(name).space()))
                 }
             };
-            readers.push((find_kind_of(&kinds, kind, &selection.dataset)?.clone(), Some(selection)));
+            readers.push((kinds.find_for(kind, &selection.dataset)?.clone(), Some(selection)));
         }
         // Only the pass itself shows which of these datasets an application has.
         let is_read_whole = |kind: &Rc<dyn DatasetKind>| {
             self.selectors.is_empty()
                 || (has_application && [REDIS_DATABASE, BUCKET, TOPIC].contains(&kind.name()))
         };
-        readers.extend(kinds.into_iter().filter(is_read_whole).map(|kind| (kind, None)));
+        readers.extend(kinds.0.into_iter().filter(is_read_whole).map(|kind| (kind, None)));
         Ok(KeyFilter { readers })
     }
 }

@@ -1,7 +1,8 @@
-//! An external merge sort, and a sorted table with a sparse index. Both need bounded memory.
+//! An external merge sort, and a sorted table with a sparse index. Beyond their buffers, they need 8 KiB of memory for each
+//! 16 MiB of records.
 
 use super::record_file::{KeyedRecord, RecordReader, RecordRun, RecordWriter};
-use crate::error::Error;
+use crate::error::Result;
 use crate::format::merge::{EntryMerger, SortedEntrySource};
 use std::collections::{BTreeMap, btree_map};
 use tokio::task::coop::consume_budget;
@@ -11,9 +12,6 @@ const MEMORY_BYTES_MAX: usize = if cfg!(test) { 2 << 10 } else { 16 << 20 };
 
 /// About what a record costs in memory besides its bytes.
 const OVERHEAD_BYTES: usize = 96;
-
-/// How many runs are merged at once.
-const FAN_IN_MAX: usize = if cfg!(test) { 3 } else { 128 };
 
 /// The distance between the entries of an index that is not full.
 const STRIDE_BYTES_MIN: u64 = if cfg!(test) { 32 } else { 2 << 10 };
@@ -28,31 +26,21 @@ pub(super) struct RecordSorter {
 }
 
 impl RecordSorter {
-    pub(super) fn add_record(&mut self, key: Vec<u8>, value: Vec<u8>) -> Result<(), Error> {
+    pub(super) fn add_record(&mut self, key: Vec<u8>, value: Vec<u8>) -> Result<()> {
         self.buffer_bytes += key.len() + value.len() + OVERHEAD_BYTES;
         self.buffer.insert(key, value);
         if self.buffer_bytes < MEMORY_BYTES_MAX { Ok(()) } else { self.spill_buffer() }
     }
 
-    pub(super) async fn into_sorted(mut self) -> Result<SortedRecords, Error> {
+    pub(super) async fn into_sorted(mut self) -> Result<SortedRecords> {
         if self.runs.is_empty() {
             return Ok(SortedRecords::InMemory(self.buffer.into_iter()));
         }
         self.spill_buffer()?;
-        while self.runs.len() > FAN_IN_MAX {
-            let file = self.file.insert(RecordWriter::new()?);
-            for runs in std::mem::take(&mut self.runs).chunks(FAN_IN_MAX) {
-                let mut merged = SortedRecords::merge_runs(runs)?;
-                while let Some((key, value)) = merged.next_record().await? {
-                    file.append_record(&key, &value)?;
-                }
-                self.runs.push(file.finish_run()?);
-            }
-        }
-        SortedRecords::merge_runs(&self.runs)
+        EntryMerger::new(self.runs.iter().map(RecordRun::read_records).collect()).map(SortedRecords::OnDisk)
     }
 
-    fn spill_buffer(&mut self) -> Result<(), Error> {
+    fn spill_buffer(&mut self) -> Result<()> {
         let file = match &mut self.file {
             Some(file) => file,
             None => self.file.insert(RecordWriter::new()?),
@@ -73,12 +61,8 @@ pub(super) enum SortedRecords {
 }
 
 impl SortedRecords {
-    fn merge_runs(runs: &[RecordRun]) -> Result<Self, Error> {
-        EntryMerger::new(runs.iter().map(RecordRun::read_records).collect()).map(Self::OnDisk)
-    }
-
     /// It yields now and then, so that the command notices a signal.
-    pub(super) async fn next_record(&mut self) -> Result<Option<KeyedRecord>, Error> {
+    pub(super) async fn next_record(&mut self) -> Result<Option<KeyedRecord>> {
         consume_budget().await;
         Ok(match self {
             Self::InMemory(records) => records.next(),
@@ -97,7 +81,7 @@ pub(super) struct SortedTable {
 }
 
 impl SortedTable {
-    pub(super) async fn write(mut records: SortedRecords) -> Result<Self, Error> {
+    pub(super) async fn write(mut records: SortedRecords) -> Result<Self> {
         let (mut file, mut index) = (RecordWriter::new()?, Vec::<(Vec<u8>, u64)>::new());
         let (mut stride_bytes, mut index_bytes) = (STRIDE_BYTES_MIN, 0);
         while let Some((key, value)) = records.next_record().await? {
@@ -134,7 +118,7 @@ pub(super) struct PrefixCursor {
 }
 
 impl PrefixCursor {
-    pub(super) async fn next_record(&mut self) -> Result<Option<KeyedRecord>, Error> {
+    pub(super) async fn next_record(&mut self) -> Result<Option<KeyedRecord>> {
         consume_budget().await;
         while let Some((key, value)) = self.records.next_record()? {
             if key >= self.prefix {
@@ -149,7 +133,7 @@ impl PrefixCursor {
 mod tests {
     use super::*;
 
-    /// A table finds what a map finds, after any number of merge passes, and its index stays bounded.
+    /// A table finds what a map finds, from any number of runs, and its index stays bounded.
     #[tokio::test]
     async fn a_table_equals_a_map() {
         for count in [0_u32, 1, 21, 70, 3_000] {

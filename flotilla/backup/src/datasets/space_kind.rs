@@ -3,6 +3,7 @@
 //! It lists any space, but restores only those that no other kind owns. The restore itself creates spaces and raises sequences,
 //! because neither is a key. A space that exists keeps its rules.
 
+use super::kinds::DatasetKinds;
 use super::space_roles::{SpaceRole, SpaceRoles};
 use super::space_writer::SpaceWriter;
 use crate::node_keys::NodeKeyFilter;
@@ -15,7 +16,6 @@ use service_host::dataset::{
 };
 use sha2::{Digest, Sha256};
 use std::future::ready;
-use std::rc::Rc;
 
 /// See the module.
 pub(crate) struct SpaceKind {
@@ -26,7 +26,7 @@ pub(crate) struct SpaceKind {
 impl SpaceKind {
     pub(crate) const NAME: &str = "space";
 
-    pub(crate) fn new(others: Vec<Rc<dyn DatasetKind>>) -> Self {
+    pub(crate) fn new(others: DatasetKinds) -> Self {
         Self { roles: SpaceRoles::new(others), node_keys: NodeKeyFilter::new() }
     }
 

@@ -1,19 +1,11 @@
 //! Verifies a backup's files against its `SHA256SUMS`, and tells damage from a store that cannot be read at present.
 
 use super::manifest::{SEALED_MANIFEST, SUMS, StoredBackup};
-use crate::error::Error;
 use crate::store::path::{BackupPath, MANIFEST};
 use crate::store::stream::is_file_intact;
 use rustix::io::Errno;
 use std::collections::HashMap;
-use std::sync::mpsc;
 use std::{io, iter, thread};
-
-/// How many files [`StoredBackup::verify_files`] reads at once. Few, because it also runs beside a node.
-const PARALLEL_FILES: usize = 2;
-
-/// Verifies the named file, and reports the length of each piece.
-type FileVerifier<'a> = &'a (dyn Fn(&str, &dyn Fn(u64)) -> Result<(), FileProblem> + Sync);
 
 /// Why a file has failed its verification.
 #[derive(Debug, thiserror::Error)]
@@ -35,24 +27,9 @@ impl FileProblem {
 }
 
 impl StoredBackup {
-    /// Verifies the files' checksums, yielding each file's problem, if any. `on_read` counts bytes.
-    ///
-    /// # Errors
-    /// If the checksums cannot be read.
-    pub(crate) fn verify_files(
-        &self,
-        with_packs: bool,
-        on_read: impl Fn(u64),
-    ) -> Result<impl Iterator<Item = Option<String>>, Error> {
-        let verdicts = self
-            .file_verdicts(with_packs, PARALLEL_FILES, on_read)
-            .map_err(|problem| Error::Failed(problem.to_string()))?;
-        Ok(verdicts.map(|verdict| verdict.err().map(|problem| problem.to_string())))
-    }
-
     /// Stops at the first problem.
     pub(crate) async fn verify_all_files(&self) -> Result<(), FileProblem> {
-        for verdict in self.file_verdicts(true, 1, drop)? {
+        for verdict in self.verify_files(true, 1, drop)? {
             verdict?;
             tokio::task::yield_now().await;
         }
@@ -61,7 +38,7 @@ impl StoredBackup {
 
     /// Whether `manifest.json` is what was written.
     pub(crate) fn has_intact_manifest(&self) -> bool {
-        self.file_verdicts(false, 1, drop).is_ok_and(|mut verdicts| matches!(verdicts.next(), Some(Ok(()))))
+        self.verify_files(false, 1, drop).is_ok_and(|mut verdicts| matches!(verdicts.next(), Some(Ok(()))))
     }
 
     /// About how much [`verify_files`](Self::verify_files) reads; `None` if a file is missing, or the folder cannot be listed.
@@ -73,11 +50,12 @@ impl StoredBackup {
         self.manifest.parts.iter().chain(self.manifest.pack_names().filter(move |_| with_packs))
     }
 
-    fn file_verdicts(
+    /// Verifies the files' checksums, and yields each file's verdict. `on_read` counts bytes.
+    pub(crate) fn verify_files(
         &self,
         with_packs: bool,
         parallel_files: usize,
-        on_read: impl Fn(u64),
+        on_read: impl Fn(u64) + Sync,
     ) -> Result<impl Iterator<Item = Result<(), FileProblem>>, FileProblem> {
         let path = self.folder.join(SUMS);
         let bytes = path.read_plain_file().map_err(|error| {
@@ -91,9 +69,9 @@ impl StoredBackup {
         let sealed = self.manifest.encryption.as_ref().map(|_| SEALED_MANIFEST);
         let mut names = [MANIFEST].into_iter().chain(sealed).chain(data.map(String::as_str));
         let folder = &self.folder;
-        let verify = move |name: &str, on_read: &dyn Fn(u64)| match sums.get(name) {
-            Some(sum) if name == MANIFEST => verify_file(&folder.join_plain(name), sum, on_read),
-            Some(sum) => verify_file(&folder.join(name), sum, on_read),
+        let verify = move |name: &str| match sums.get(name) {
+            Some(sum) if name == MANIFEST => verify_file(&folder.join_plain(name), sum, &on_read),
+            Some(sum) => verify_file(&folder.join(name), sum, &on_read),
             None => Err(FileProblem::Damaged(format!(
                 "{} is damaged: it lacks the checksum of {name}",
                 path.display()
@@ -102,35 +80,23 @@ impl StoredBackup {
         let rounds = iter::from_fn(move || {
             let round = Vec::from_iter(names.by_ref().take(parallel_files));
             let (first, others) = round.split_first()?;
-            Some(verify_in_parallel(first, others, &verify, &on_read))
+            Some(verify_in_parallel(first, others, &verify))
         });
         Ok(rounds.flatten())
     }
 }
 
 /// Verifies `first` on this thread, and the `others` on their own where these can start. The verdicts keep that order.
-fn verify_in_parallel(
-    first: &str,
-    others: &[&str],
-    verify: FileVerifier<'_>,
-    on_read: &dyn Fn(u64),
-) -> Vec<Result<(), FileProblem>> {
+fn verify_in_parallel<T: Send>(first: &str, others: &[&str], verify: &(impl Fn(&str) -> T + Sync)) -> Vec<T> {
     thread::scope(|scope| {
-        let (sender, lengths) = mpsc::channel::<u64>();
-        let mut threads = Vec::new();
-        for &name in others {
-            let sender = sender.clone();
-            let report = move |bytes: u64| sender.send(bytes).expect("the receiver waits for all senders");
-            threads.push((name, thread::Builder::new().spawn_scoped(scope, move || verify(name, &report))));
-        }
-        drop(sender);
-        let mut verdicts = vec![verify(first, &|bytes| on_read(bytes + lengths.try_iter().sum::<u64>()))];
-        lengths.iter().for_each(on_read);
-        verdicts.extend(threads.into_iter().map(|(name, thread)| match thread {
+        let threads = Vec::from_iter(
+            others.iter().map(|name| thread::Builder::new().spawn_scoped(scope, || verify(name))),
+        );
+        let later = iter::zip(others, threads).map(|(name, thread)| match thread {
             Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
-            Err(_) => verify(name, on_read),
-        }));
-        verdicts
+            Err(_) => verify(name),
+        });
+        iter::once(verify(first)).chain(later).collect()
     })
 }
 
@@ -149,19 +115,9 @@ fn verify_file(path: &BackupPath, sum: &str, on_read: &dyn Fn(u64)) -> Result<()
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::cell::Cell;
 
-    /// Each file gets its own verdict, and the bytes of all threads are counted.
     #[test]
     fn parallel_verdicts_keep_their_order() {
-        let verify = |name: &str, on_read: &dyn Fn(u64)| {
-            on_read(7);
-            if name == "bad" { Err(FileProblem::Damaged(name.to_owned())) } else { Ok(()) }
-        };
-        let total = Cell::new(0_u64);
-        let verdicts =
-            verify_in_parallel("a", &["b", "bad"], &verify, &|bytes| total.set(total.get() + bytes));
-        assert!(matches!(verdicts[..], [Ok(()), Ok(()), Err(_)]));
-        assert_eq!(total.get(), 21);
+        assert_eq!(verify_in_parallel("a", &["bb", "ccc"], &str::len), [1, 2, 3]);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::inventory::for_each_key;
 use super::merge::SortedEntrySource;
-use crate::error::Error;
+use crate::error::Result;
 use crate::kinds::blob_owners;
 use common::terminal_escape::escape_line;
 use key_files::backup_entry::KeyOrSequenceValue;
@@ -34,7 +34,7 @@ impl BackupDamage {
         spaces: &[SpaceJson],
         entries: impl SortedEntrySource<Held = KeyOrSequenceValue>,
         missing: &ChunkSet,
-    ) -> Result<Option<Self>, Error> {
+    ) -> Result<Option<Self>> {
         if missing.is_empty() {
             return Ok(None);
         }

@@ -2,7 +2,7 @@
 
 use super::manifest::{BackupManifest, FORMAT_POINT, SEALED_MANIFEST, SUMS};
 use super::parts::PartChecksum;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::random_id::random_u64;
 use crate::store::encryption::EncryptionHeader;
 use crate::store::path::{BackupPath, MANIFEST};
@@ -49,7 +49,7 @@ impl PartialBackupGuard {
     ///
     /// # Errors
     /// If `place` exists or the folder cannot be created.
-    pub(crate) fn new(place: impl Into<BackupPath>) -> Result<Self, Error> {
+    pub(crate) fn new(place: impl Into<BackupPath>) -> Result<Self> {
         let final_path: BackupPath = place.into();
         let mut folder = final_path.clone();
         let staging = match final_path.s3_folder() {
@@ -89,12 +89,8 @@ impl PartialBackupGuard {
     ///
     /// # Errors
     /// If the write fails, or the path has been taken meanwhile.
-    pub(crate) fn commit_backup(
-        mut self,
-        manifest: &BackupManifest,
-        parts: Vec<PartChecksum>,
-    ) -> Result<(), Error> {
-        self.try_commit(manifest, parts).map_err(|error| self.final_path.io_failure("complete", error))
+    pub(crate) fn commit_backup(mut self, manifest: &BackupManifest, parts: Vec<PartChecksum>) -> Result<()> {
+        self.try_commit(manifest, parts).map_err(self.final_path.cannot("complete"))
     }
 
     fn try_commit(&mut self, manifest: &BackupManifest, mut files: Vec<PartChecksum>) -> io::Result<()> {
@@ -121,24 +117,20 @@ impl PartialBackupGuard {
                 // The rename replaces only an empty folder.
                 std::fs::rename(partial.path(), &self.final_path.address)?;
                 partial.disable_cleanup(true);
-                File::open(parent_folder(&self.final_path.address))?.sync_all()
+                self.final_path.sync_parent()
             }
         }
     }
 }
 
 /// Checks that `folder` takes a draft with a file.
-pub(crate) fn check_writable(folder: &BackupPath) -> Result<(), Error> {
+pub(crate) fn check_writable(folder: &BackupPath) -> Result<()> {
     let draft = PartialBackupGuard::new(folder.join(format!("probe-{:016x}", random_u64())))?;
     // A draft in a bucket has already written its lock.
     if folder.is_remote() {
         return Ok(());
     }
-    draft
-        .folder()
-        .join_plain("probe")
-        .write_plain_file("probe")
-        .map_err(|error| folder.io_failure("write", error))
+    draft.folder().join("probe").write_plain_file("probe")
 }
 
 /// The name that the local draft `name` gets when it is committed.
@@ -152,7 +144,7 @@ pub(crate) fn lock_abandoned_draft(path: &Path) -> io::Result<Option<File>> {
     Ok((has_files && folder.try_lock().is_ok()).then_some(folder))
 }
 
-fn claim_s3_folder(folder: &S3Folder, place: &BackupPath) -> Result<Arc<S3FolderLock>, Error> {
+fn claim_s3_folder(folder: &S3Folder, place: &BackupPath) -> Result<Arc<S3FolderLock>> {
     if folder.prefix.is_empty() {
         return Err(Error::Invalid(format!(
             "name a new folder in the bucket, as in {}",
@@ -165,7 +157,7 @@ fn claim_s3_folder(folder: &S3Folder, place: &BackupPath) -> Result<Arc<S3Folder
     })
 }
 
-fn create_partial_folder(place: &Path) -> Result<TempDir, Error> {
+fn create_partial_folder(place: &Path) -> Result<TempDir> {
     if place.symlink_metadata().is_ok() {
         return Err(Error::Invalid(format!("the path already exists: {}", place.display())));
     }

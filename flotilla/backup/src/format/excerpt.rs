@@ -3,7 +3,7 @@
 use super::manifest::{StoredBackup, merge_chain};
 use super::merge::{EntryMerger, SortedEntrySource};
 use super::parts::BackupPartReader;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use key_files::backup_entry::{BackupEntryOrTombstone, KeyOrSequenceValue};
 
 /// A larger excerpt keeps only its count.
@@ -39,7 +39,7 @@ impl ChainExcerpt {
     }
 
     /// Reads all of `chain` if the entries were too many to keep.
-    pub(crate) fn read_entries(&self, chain: &[StoredBackup]) -> Result<ExcerptReader<'_>, Error> {
+    pub(crate) fn read_entries(&self, chain: &[StoredBackup]) -> Result<ExcerptReader<'_>> {
         self.read_from_memory().map_or_else(|| merge_chain(chain).map(ExcerptReader::Chain), Ok)
     }
 }
@@ -47,7 +47,7 @@ impl ChainExcerpt {
 impl SortedEntrySource for ExcerptReader<'_> {
     type Held = KeyOrSequenceValue;
 
-    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<KeyOrSequenceValue>>, Error> {
+    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<KeyOrSequenceValue>>> {
         match self {
             Self::Memory(encoded) => BackupEntryOrTombstone::read_entry(encoded).map_err(Error::Failed),
             Self::Chain(entries) => entries.next(),

@@ -3,15 +3,16 @@
 //! Owners decide which blobs a backup has, not the records in the chunk space: a record may have outlived its owner, and the other
 //! way round. Memory grows by some 100 bytes for each blob.
 
+use super::manifest::{StoredBackup, merge_chain};
 use super::merge::SortedEntrySource;
-use crate::error::Error;
+use crate::error::Result;
 use crate::kinds::blob_owners;
 use crate::observer::Observer;
 use common::btree::CollectBTree;
 use key_files::backup_entry::{BackupEntryOrTombstone, KeyOrSequenceValue};
 use kvserver::SEALED_SIGNING_KEY;
 use kvserver::service::SpaceJson;
-use service_host::chunks::{self, BlobId};
+use service_host::chunks::{self, Blob, BlobId};
 use service_host::{CLOCK_KEY, CLOCK_SPACE};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::task::coop::consume_budget;
@@ -44,32 +45,27 @@ impl BackupInventory {
         entries: impl SortedEntrySource<Held = KeyOrSequenceValue>,
         observer: &dyn Observer,
         mut visit: impl FnMut(&SpaceJson, &[u8], &[u8]),
-    ) -> Result<Self, Error> {
+    ) -> Result<Self> {
         let (mut found, mut released, mut unreadable) = (Self::default(), BTreeSet::new(), None);
         let mut has_unknown_owners = false;
         for_each_key(spaces, entries, |space, key, value| {
-            match space.name.as_str() {
-                chunks::SPACE => {
-                    found.recorded.extend(chunks::parse_blob_record(key, value).map(|it| (it.id, it.length)));
-                    released
-                        .extend(chunks::parse_garbage_record(key, value).iter().flatten().map(|it| it.id));
-                }
-                CLOCK_SPACE if key == CLOCK_KEY.as_bytes() => found.clock = Some(value.to_vec()),
-                access::SPACE if key == SEALED_SIGNING_KEY.as_bytes() => {
-                    found.sealed_signing_key = Some(String::from_utf8_lossy(value).into_owned());
-                }
-                trees::SPACE => found.incomplete_trees.extend(incomplete_tree_name(key, value)),
-                _ => {}
-            }
-            for kind in blob_owners(&space.name) {
-                match kind.blobs_of(key, value) {
-                    Ok(blobs) => found.blobs.extend(blobs.iter().map(|blob| (blob.id, blob.length))),
+            match InventoryKey::classify(&space.name, key, value) {
+                Some(InventoryKey::Owner { blobs, unreadable: why }) => {
+                    found.blobs.extend(blobs.iter().map(|blob| (blob.id, blob.length)));
+                    has_unknown_owners |= why.is_some();
                     // Nothing is wrong with the keys of a service that this build lacks.
-                    Err(_) if service_catalog::missing_feature(&space.name).is_some() => {
-                        has_unknown_owners = true
+                    if why.is_some() && service_catalog::missing_feature(&space.name).is_none() {
+                        unreadable = why;
                     }
-                    Err(error) => unreadable = Some(error),
                 }
+                Some(InventoryKey::BlobRecord(blob)) => found.recorded.extend([(blob.id, blob.length)]),
+                Some(InventoryKey::Garbage(blobs)) => released.extend(blobs.iter().map(|blob| blob.id)),
+                Some(InventoryKey::IncompleteTree(name)) => found.incomplete_trees.push(name),
+                Some(InventoryKey::SealedSigningKey(sealed)) => found.sealed_signing_key = Some(sealed),
+                None if space.name == CLOCK_SPACE && key == CLOCK_KEY.as_bytes() => {
+                    found.clock = Some(value.to_vec())
+                }
+                None => {}
             }
             visit(space, key, value);
         })
@@ -80,10 +76,15 @@ impl BackupInventory {
                 "all blobs are included, because a key that may own some is unreadable: {error}"
             ));
         }
-        if has_unknown_owners || unreadable.is_some() {
+        if has_unknown_owners {
             found.blobs.extend(&found.recorded);
         }
         Ok(found)
+    }
+
+    /// That of a `chain` of backups, or of its latest links.
+    pub(crate) async fn of_chain(chain: &[StoredBackup], observer: &dyn Observer) -> Result<Self> {
+        Self::read(&chain[0].manifest.spaces, merge_chain(chain)?, observer, |_, _, _| ()).await
     }
 
     /// The size of all blobs; `None` without any.
@@ -94,6 +95,44 @@ impl BackupInventory {
     /// Whether a backup keeps this key of the chunk space. Placement, holds and unfinished writes mean nothing in another cluster.
     pub(crate) fn keeps_record(&self, key: &[u8], value: &[u8]) -> bool {
         chunks::parse_blob_record(key, value).is_some_and(|blob| self.blobs.contains_key(&blob.id))
+    }
+}
+
+/// What a key means for an inventory.
+pub(crate) enum InventoryKey {
+    /// If it is `unreadable`, it may own more blobs.
+    Owner {
+        blobs: Vec<Blob>,
+        unreadable: Option<Box<str>>,
+    },
+    BlobRecord(Blob),
+    Garbage(Vec<Blob>),
+    IncompleteTree(String),
+    SealedSigningKey(String),
+}
+
+impl InventoryKey {
+    pub(crate) fn classify(space: &str, key: &[u8], value: &[u8]) -> Option<Self> {
+        match space {
+            chunks::SPACE => chunks::parse_blob_record(key, value)
+                .map(Self::BlobRecord)
+                .or_else(|| chunks::parse_garbage_record(key, value).map(Self::Garbage)),
+            access::SPACE if key == SEALED_SIGNING_KEY.as_bytes() => {
+                Some(Self::SealedSigningKey(String::from_utf8_lossy(value).into_owned()))
+            }
+            trees::SPACE => incomplete_tree_name(key, value).map(Self::IncompleteTree),
+            _ => {
+                let (mut blobs, mut unreadable) = (Vec::new(), None);
+                for kind in blob_owners(space) {
+                    match kind.blobs_of(key, value) {
+                        Ok(owned) => blobs.extend(owned),
+                        Err(error) => unreadable = Some(error.to_string().into()),
+                    }
+                }
+                blobs.shrink_to_fit();
+                (unreadable.is_some() || !blobs.is_empty()).then_some(Self::Owner { blobs, unreadable })
+            }
+        }
     }
 }
 
@@ -108,7 +147,7 @@ pub(crate) async fn for_each_key(
     spaces: &[SpaceJson],
     mut entries: impl SortedEntrySource<Held = KeyOrSequenceValue>,
     mut visit: impl FnMut(&SpaceJson, &[u8], &[u8]),
-) -> Result<(), Error> {
+) -> Result<()> {
     let spaces: BTreeMap<u32, &SpaceJson> = spaces.iter().map(|space| (space.id, space)).collect_map();
     while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
         consume_budget().await;

@@ -13,7 +13,7 @@ use super::damage::BackupDamage;
 use super::merge::EntryMerger;
 use super::parts::{BackupPartReader, corruption_error};
 use crate::automation::schedules::WaitingBackupSchedules;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::kinds::names_blobs;
 use crate::store::encryption::EncryptionHeader;
 use crate::store::path::{BackupPath, MANIFEST};
@@ -23,6 +23,8 @@ use kvserver::machine::tree_revision_floor;
 use kvserver::service::{RateLimitsJson, SpaceJson};
 use proto::{SHARDS_MAX, ShardId, ShardSet};
 use serde::{Deserialize, Serialize};
+use service_host::cluster_time_of_backup_ms;
+use service_host::dataset::ViewTime;
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
 use std::io;
@@ -67,7 +69,7 @@ pub struct BackupManifest {
     /// The cluster's name.
     pub(crate) cluster: String,
     /// Its id; `None` if unknown.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cluster_id: Option<String>,
     /// The highest revision or lease id in its data; 0 in backups of earlier releases, whose clusters counted from 0.
     #[serde(default)]
@@ -101,41 +103,41 @@ pub struct BackupManifest {
     #[serde(default, skip_serializing_if = "RateLimitsJson::is_empty")]
     pub(crate) rate_limits: RateLimitsJson,
     /// `None` if the cluster had none, and in backups before level 6.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) schedules: Option<WaitingBackupSchedules>,
     pub(crate) parts: Vec<String>,
     /// The position among the folder's dated backups; `None` if not dated, or taken by an earlier build.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) position: Option<BackupOrderPosition>,
     /// `None` unless it is a restore point.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) point: Option<PointPosition>,
     /// The retention rule of a restore point's recorder. The next recorder continues with it, unless it is given another.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) retention: Option<String>,
     /// Whether it was taken `--without-files`; `None` if that was not recorded, as by earlier releases.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) without_files: Option<bool>,
     /// `None` if no file had chunks.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) files: Option<BackupFileContents>,
     /// `None` if the backup is complete.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub damage: Option<BackupDamage>,
     /// The shards whose keys it lacks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing_shards: Vec<u32>,
     /// How many keys it lacks because their values were lost, if any.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub lost_values: Option<NonZeroU64>,
     /// The trees that a restore leaves out, because they were being imported or deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing_trees: Vec<String>,
     /// The id of the recovery key that opens its signing key.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub recovery_key: Option<String>,
     /// `None` unless the backup is encrypted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) encryption: Option<EncryptionHeader>,
 }
 
@@ -256,6 +258,12 @@ impl BackupManifest {
         tree_revision_floor(name, known, self.taken_ms, now_ms)
     }
 
+    /// The time of its snapshot, given the value of the cluster clock's key in it.
+    pub(crate) fn time_by(&self, clock: Option<&[u8]>) -> ViewTime {
+        let cluster_ms = clock.and_then(|clock| cluster_time_of_backup_ms(clock, self.taken_ms));
+        ViewTime { unix_ms: self.taken_ms, cluster_ms: cluster_ms.unwrap_or(self.taken_ms) }
+    }
+
     /// Whether it names a cluster other than `cluster_id`.
     pub(crate) fn is_of_other_cluster(&self, cluster_id: Option<&str>) -> bool {
         self.cluster_id.is_some() && self.cluster_id.as_deref() != cluster_id
@@ -319,7 +327,7 @@ impl StoredBackup {
     ///
     /// # Errors
     /// If it is missing or damaged.
-    pub(crate) fn open_backup(folder: impl Into<BackupPath>) -> Result<Self, Error> {
+    pub(crate) fn open_backup(folder: impl Into<BackupPath>) -> Result<Self> {
         let folder: BackupPath = folder.into();
         Self::open_exactly(folder.clone()).or_else(|error| match folder.point_name() {
             Some(name) => Self::open_point(&folder, name.key, &mut None),
@@ -327,19 +335,17 @@ impl StoredBackup {
         })
     }
 
+    /// Opens the backup in `folder`, and [locks](Self::lock_with_ancestors) it with its ancestors.
+    pub(crate) fn open_chain(folder: impl Into<BackupPath>) -> Result<Vec<Self>> {
+        Self::open_backup(folder)?.lock_with_ancestors()
+    }
+
     /// Opens the current generation of the point `key`, which was at `path`. `listing` caches the generations in that folder.
-    fn open_point(
-        path: &BackupPath,
-        key: PointKey,
-        listing: &mut Option<GenerationListing>,
-    ) -> Result<Self, Error> {
+    fn open_point(path: &BackupPath, key: PointKey, listing: &mut Option<GenerationListing>) -> Result<Self> {
         let parent = path.parent();
         let listing = match listing {
             Some(listing) => listing,
-            None => {
-                let entries = parent.entry_names().map_err(|error| parent.io_failure("list", error))?;
-                listing.insert(group_generations(&entries))
-            }
+            None => listing.insert(group_generations(&parent.list()?)),
         };
         let mut failure = Error::Failed(format!("there is no backup in {}", path.display()));
         for name in listing.get(&key).into_iter().flatten() {
@@ -352,7 +358,7 @@ impl StoredBackup {
     }
 
     /// Reads the manifest in `folder`, and looks for no other generation.
-    pub(crate) fn open_exactly(folder: BackupPath) -> Result<Self, Error> {
+    pub(crate) fn open_exactly(folder: BackupPath) -> Result<Self> {
         let path = folder.join(MANIFEST);
         let text = path.read_plain_file().map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => Error::Failed(format!("there is no backup in {}", folder.display())),
@@ -362,32 +368,29 @@ impl StoredBackup {
     }
 
     /// The backup in `folder`, whose manifest is `text`.
-    pub(crate) fn parse_manifest(folder: BackupPath, text: &[u8]) -> Result<Self, Error> {
+    pub(crate) fn parse_manifest(folder: BackupPath, text: &[u8]) -> Result<Self> {
         let path = folder.join(MANIFEST);
-        let damaged = |why: String| Error::Failed(format!("{} is damaged: {why}", path.display()));
         let manifest: BackupManifest =
-            serde_json::from_slice(text).map_err(|error| damaged(error.to_string()))?;
+            serde_json::from_slice(text).map_err(|error| corruption_error(&path, error))?;
         if !(FORMAT..=FORMAT_POINT).contains(&manifest.format) {
-            let why = format!("has format {}, this build reads {FORMAT} to {FORMAT_POINT}", manifest.format);
-            return Err(Error::Failed(format!("{} {why}", path.display())));
+            return Err(Error::Failed(format!(
+                "{} has format {}, this build reads {FORMAT} to {FORMAT_POINT}",
+                path.display(),
+                manifest.format
+            )));
         }
         let is_name = |name: &String| {
             matches!(&Path::new(name).components().collect::<Vec<_>>()[..], [Component::Normal(_)])
         };
         if let Some(name) = manifest.data_file_names().find(|name| !is_name(name)) {
-            return Err(damaged(format!("{name:?} is not a file in this folder")));
+            return Err(corruption_error(&path, format!("{name:?} is not a file in this folder")));
         }
         Ok(Self { folder, manifest, _lock: None })
     }
 
-    /// The name of its folder.
-    pub(crate) fn folder_name(&self) -> String {
-        self.folder.file_name()
-    }
-
     /// How a backup in the same folder refers to it.
     pub(crate) fn sibling_reference(&self) -> BaseBackupRef {
-        BaseBackupRef { id: self.manifest.id.clone(), folder: self.folder_name().into() }
+        BaseBackupRef { id: self.manifest.id.clone(), folder: self.folder.file_name().into() }
     }
 
     /// See [`BackupOrderPosition::number`].
@@ -399,13 +402,13 @@ impl StoredBackup {
     ///
     /// # Errors
     /// If an ancestor is missing, or the passphrase does not fit.
-    pub(crate) fn lock_with_ancestors(self) -> Result<Vec<Self>, Error> {
+    pub(crate) fn lock_with_ancestors(self) -> Result<Vec<Self>> {
         self.map_chain(&|backup| backup.apply_passphrase()?.lock_shared())
     }
 
     /// The backup and its ancestors, latest first, each passed through `prepare`.
-    pub(crate) fn map_chain(self, prepare: &dyn Fn(Self) -> Result<Self, Error>) -> Result<Vec<Self>, Error> {
-        let attempt = |backup: Self| -> Result<Vec<Self>, Error> {
+    pub(crate) fn map_chain(self, prepare: &dyn Fn(Self) -> Result<Self>) -> Result<Vec<Self>> {
+        let attempt = |backup: Self| -> Result<Vec<Self>> {
             match backup.available_chain() {
                 (chain, None) => chain.into_iter().map(prepare).collect(),
                 (_, Some(missing)) => Err(missing),
@@ -421,7 +424,7 @@ impl StoredBackup {
     }
 
     /// Its folder, with the key if it is encrypted.
-    pub(crate) fn folder_with_key(&self) -> Result<BackupPath, Error> {
+    pub(crate) fn folder_with_key(&self) -> Result<BackupPath> {
         let refuse = |why: &str| Error::Failed(format!("{} {why}", self.folder.display()));
         let key = match (&self.manifest.encryption, &self.folder.passphrase) {
             (None, None) => None,
@@ -438,15 +441,13 @@ impl StoredBackup {
     }
 
     /// Replaces the public part of an encrypted backup's manifest with the authenticated whole.
-    fn apply_passphrase(self) -> Result<Self, Error> {
+    fn apply_passphrase(self) -> Result<Self> {
         let folder = self.folder_with_key()?;
         if folder.key.is_none() {
             return Ok(self);
         }
         let path = folder.join(SEALED_MANIFEST);
-        let text = BackupFileReader::open(&path)
-            .and_then(io::read_to_string)
-            .map_err(|error| path.io_failure("read", error))?;
+        let text = BackupFileReader::open(&path).and_then(io::read_to_string).map_err(path.cannot("read"))?;
         let whole: BackupManifest =
             serde_json::from_str(&text).map_err(|error| corruption_error(&path, error))?;
         // The chain was found by the public parts.
@@ -461,49 +462,37 @@ impl StoredBackup {
     }
 
     /// Keeps other commands from removing this one backup.
-    pub(crate) fn lock_shared(self) -> Result<Self, Error> {
-        let locked = self.take_shared_lock()?;
-        // A removal may have ended just before the lock was taken.
-        let path = locked.folder.join(MANIFEST);
-        path.read_plain_file().map_err(|error| path.io_failure("read", error))?;
-        Ok(locked)
-    }
-
-    fn take_shared_lock(mut self) -> Result<Self, Error> {
-        if let Some(remote) = self.folder.s3_folder() {
-            // Credentials that may only read still restore.
-            let lock =
-                remote.lock_to_read().inspect_err(|error| tracing::debug!(%error, "a backup is not locked"));
-            self.folder.lock = lock.ok().map(Arc::new);
-            if self.folder.point_name().is_some()
-                && remote.is_being_removed().map_err(|error| self.folder.io_failure("lock", error))?
-            {
-                return Err(Error::Failed(format!("{} is being removed", self.folder.display())));
-            }
-            return Ok(self);
-        }
+    pub(crate) fn lock_shared(mut self) -> Result<Self> {
         let path = self.folder.join(MANIFEST);
-        let file = File::open(&path.address).map_err(|error| path.io_failure("read", error))?;
-        match file.try_lock_shared() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => {
-                return Err(Error::Failed(format!("{} is being removed", self.folder.display())));
+        // A removal may also have ended just before the lock was taken.
+        let is_removed = match self.folder.s3_folder() {
+            Some(remote) => {
+                // Credentials that may only read still restore.
+                let lock = remote
+                    .lock_to_read()
+                    .inspect_err(|error| tracing::debug!(%error, "a backup is not locked"));
+                self.folder.lock = lock.ok().map(Arc::new);
+                remote.is_being_removed()
             }
-            // Some file systems lack locks; the backup is still readable.
-            Err(TryLockError::Error(error)) => {
-                tracing::debug!(path = %path.display(), %error, "a backup is not locked");
-            }
+            None => File::open(&path.address).and_then(|file| {
+                // Some file systems lack locks; the backup is still readable.
+                let locked = self._lock.insert(Arc::new(file)).try_lock_shared();
+                Ok(matches!(locked, Err(TryLockError::WouldBlock)) || !path.address.try_exists()?)
+            }),
+        };
+        match is_removed.map_err(path.cannot("read"))? {
+            true => Err(Error::Failed(format!("{} is being removed", self.folder.display()))),
+            false => Ok(self),
         }
-        Ok(Self { _lock: Some(Arc::new(file)), ..self })
     }
 
     /// Whether another command holds a lock on it.
-    pub(crate) fn is_in_use(&self) -> Result<bool, Error> {
+    pub(crate) fn is_in_use(&self) -> Result<bool> {
         let is_locked = match self.folder.s3_folder() {
             Some(remote) => remote.is_locked(),
             None => self.lock_to_remove().map(|lock| lock.is_none()),
         };
-        is_locked.map_err(|error| self.folder.io_failure("lock", error))
+        is_locked.map_err(self.folder.cannot("lock"))
     }
 
     /// Locks a local backup for removal; `None` if another command is reading it.
@@ -535,7 +524,7 @@ impl StoredBackup {
     }
 
     /// The base backup, if any.
-    fn open_base(&self, listing: &mut Option<GenerationListing>) -> Option<Result<Self, Error>> {
+    fn open_base(&self, listing: &mut Option<GenerationListing>) -> Option<Result<Self>> {
         let since = self.manifest.since.as_ref()?;
         let folder = self.folder.parent().join(&since.folder);
         let missing = |why: &dyn std::fmt::Display| {
@@ -554,11 +543,11 @@ impl StoredBackup {
 
     /// Its entries.
     pub(crate) fn read_entries(&self) -> BackupPartReader {
-        BackupPartReader::new(self.manifest.parts.iter().map(|name| self.folder.join(name)).collect())
+        BackupPartReader::new(&self.folder, &self.manifest.parts)
     }
 }
 
 /// Merges a chain of backups, given latest first.
-pub(crate) fn merge_chain(chain: &[StoredBackup]) -> Result<EntryMerger<BackupPartReader>, Error> {
+pub(crate) fn merge_chain(chain: &[StoredBackup]) -> Result<EntryMerger<BackupPartReader>> {
     EntryMerger::new(chain.iter().map(StoredBackup::read_entries).collect())
 }

@@ -1,10 +1,11 @@
 //! Merges sorted runs of entries; for a key in several runs, the latest run wins.
 
-use crate::error::Error;
+use crate::error::Result;
 use key_files::backup_entry::{BackupEntryOrTombstone, EntrySortKey};
-use std::cmp::Ordering;
+use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
+use std::mem::replace;
 
 /// A source of sorted entries.
 pub(crate) trait SortedEntrySource {
@@ -15,7 +16,7 @@ pub(crate) trait SortedEntrySource {
     ///
     /// # Errors
     /// Names the file that cannot be read.
-    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<Self::Held>>, Error>;
+    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<Self::Held>>>;
 }
 
 /// Shows each entry to `inspect` on its way.
@@ -27,7 +28,7 @@ pub(crate) struct InspectedEntries<'a, E: SortedEntrySource> {
 impl<E: SortedEntrySource> SortedEntrySource for InspectedEntries<'_, E> {
     type Held = E::Held;
 
-    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<E::Held>>, Error> {
+    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<E::Held>>> {
         let entry = self.entries.next()?;
         if let Some(entry) = &entry {
             (self.inspect)(entry);
@@ -40,68 +41,45 @@ impl<E: SortedEntrySource> SortedEntrySource for InspectedEntries<'_, E> {
 pub(crate) struct EntryMerger<R: SortedEntrySource> {
     /// The latest first.
     runs: Vec<R>,
-    heads: BinaryHeap<MergeHeapItem<R::Held>>,
+    /// The place of each run's next entry. The smallest comes first and, among equal ones, that of the latest run.
+    places: BinaryHeap<Reverse<(EntrySortKey, usize)>>,
+    /// What each run has there.
+    held: Vec<Option<R::Held>>,
 }
-
-/// The next entry of a run.
-struct MergeHeapItem<T> {
-    entry: BackupEntryOrTombstone<T>,
-    run: usize,
-}
-
-impl<T> MergeHeapItem<T> {
-    fn sort_key(&self) -> (&EntrySortKey, usize) {
-        (&self.entry.place, self.run)
-    }
-}
-
-/// Reversed for the max-heap: the smallest key comes first and, for equal keys, the latest run.
-impl<T> Ord for MergeHeapItem<T> {
-    fn cmp(&self, other: &Self) -> Ordering {
-        other.sort_key().cmp(&self.sort_key())
-    }
-}
-impl<T> PartialOrd for MergeHeapItem<T> {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-impl<T> PartialEq for MergeHeapItem<T> {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other).is_eq()
-    }
-}
-impl<T> Eq for MergeHeapItem<T> {}
 
 impl<R: SortedEntrySource> EntryMerger<R> {
     /// Merges `runs`, given latest first.
     ///
     /// # Errors
     /// If the entries cannot be read.
-    pub(crate) fn new(mut runs: Vec<R>) -> Result<Self, Error> {
-        let mut heads = BinaryHeap::with_capacity(runs.len());
+    pub(crate) fn new(mut runs: Vec<R>) -> Result<Self> {
+        let (mut places, mut held) = (BinaryHeap::new(), Vec::new());
         for (run, entries) in runs.iter_mut().enumerate() {
-            heads.extend(entries.next()?.map(|entry| MergeHeapItem { entry, run }));
+            let (place, first) = entries.next()?.map(|entry| (entry.place, entry.held)).unzip();
+            places.extend(place.map(|place| Reverse((place, run))));
+            held.push(first.flatten());
         }
-        Ok(Self { runs, heads })
+        Ok(Self { runs, places, held })
     }
 
-    /// Pops the first head and replaces it with its run's next entry.
-    fn pop_smallest(&mut self) -> Result<Option<BackupEntryOrTombstone<R::Held>>, Error> {
-        let Some(mut head) = self.heads.peek_mut() else { return Ok(None) };
-        Ok(Some(match self.runs[head.run].next()? {
-            Some(next) => std::mem::replace(&mut head.entry, next),
-            None => PeekMut::pop(head).entry,
-        }))
+    /// Pops the first entry and replaces it with its run's next.
+    fn pop_smallest(&mut self) -> Result<Option<BackupEntryOrTombstone<R::Held>>> {
+        let Some(mut first) = self.places.peek_mut() else { return Ok(None) };
+        let run = first.0.1;
+        let (place, held) = match self.runs[run].next()? {
+            Some(next) => (replace(&mut first.0.0, next.place), replace(&mut self.held[run], next.held)),
+            None => (PeekMut::pop(first).0.0, self.held[run].take()),
+        };
+        Ok(Some(BackupEntryOrTombstone { place, held }))
     }
 }
 
 impl<R: SortedEntrySource> SortedEntrySource for EntryMerger<R> {
     type Held = R::Held;
 
-    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<R::Held>>, Error> {
+    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<R::Held>>> {
         let Some(entry) = self.pop_smallest()? else { return Ok(None) };
-        while self.heads.peek().is_some_and(|head| head.entry.place == entry.place) {
+        while self.places.peek().is_some_and(|Reverse((place, _))| *place == entry.place) {
             drop(self.pop_smallest()?);
         }
         Ok(Some(entry))
@@ -117,13 +95,13 @@ pub(crate) struct PeekableEntries<E: SortedEntrySource> {
 impl<E: SortedEntrySource> PeekableEntries<E> {
     /// # Errors
     /// If the entries cannot be read.
-    pub(crate) fn new(entries: E) -> Result<Self, Error> {
+    pub(crate) fn new(entries: E) -> Result<Self> {
         let mut ahead = Self { entries, next: None };
         ahead.load_next_entry()?;
         Ok(ahead)
     }
 
-    fn load_next_entry(&mut self) -> Result<(), Error> {
+    fn load_next_entry(&mut self) -> Result<()> {
         self.next = None;
         while let Some(BackupEntryOrTombstone { place, held }) = self.entries.next()? {
             if let Some(held) = held {
@@ -146,7 +124,7 @@ impl<E: SortedEntrySource> PeekableEntries<E> {
     pub(crate) fn next_if(
         &mut self,
         wanted: impl FnOnce(&EntrySortKey) -> bool,
-    ) -> Result<Option<(EntrySortKey, E::Held)>, Error> {
+    ) -> Result<Option<(EntrySortKey, E::Held)>> {
         if !self.peek_sort_key().is_some_and(wanted) {
             return Ok(None);
         }
@@ -159,7 +137,7 @@ impl<E: SortedEntrySource> PeekableEntries<E> {
     ///
     /// # Errors
     /// If the entries cannot be read.
-    pub(crate) fn seek_and_take(&mut self, place: &EntrySortKey) -> Result<Option<E::Held>, Error> {
+    pub(crate) fn seek_and_take(&mut self, place: &EntrySortKey) -> Result<Option<E::Held>> {
         while self.next_if(|next| next < place)?.is_some() {}
         Ok(self.next_if(|next| next == place)?.map(|(_, held)| held))
     }

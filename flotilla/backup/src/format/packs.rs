@@ -7,8 +7,9 @@
 //!
 //! A blob's chunks follow each other in order, and may continue in the next pack. A chunk that the cluster had lost is left out.
 
-use super::parts::{PartChecksum, corruption_error};
-use crate::error::Error;
+use super::file_series::{FileSeries, SeriesFile};
+use super::parts::corruption_error;
+use crate::error::Result;
 use crate::store::path::BackupPath;
 use crate::store::stream::{BackupFileReader, ChecksumWriter};
 use bytes::Bytes;
@@ -22,63 +23,34 @@ const MAGIC: &[u8; 18] = b"flotilla chunks 1\n";
 /// A chunk's blob id, number, length and checksum.
 const HEADER_BYTES: u64 = 32 + 4 + 4 + 32;
 
-/// The size at which a pack is closed, so that damage is confined to one pack.
-const PACK_BYTES: usize = 64 << 20;
-
 /// Writes chunks to packs in a folder.
-pub(crate) struct PackWriter {
-    folder: BackupPath,
-    written: Vec<PartChecksum>,
-    /// The open pack, and the bytes of chunks in it.
-    open: Option<(ChecksumWriter, usize)>,
+pub(crate) type PackWriter = FileSeries<ChecksumWriter>;
+
+impl SeriesFile for ChecksumWriter {
+    fn name(number: usize) -> String {
+        format!("chunks-{number:05}")
+    }
+
+    fn begin(mut file: Self) -> io::Result<Self> {
+        file.write_all(MAGIC).map(|()| file)
+    }
+
+    fn end(self) -> io::Result<Self> {
+        Ok(self)
+    }
 }
 
 impl PackWriter {
-    pub(crate) fn new(folder: &BackupPath) -> Self {
-        Self { folder: folder.clone(), written: Vec::new(), open: None }
-    }
-
     /// Appends a chunk of at most [`CHUNK_BYTES`].
-    pub(crate) fn append_chunk(&mut self, blob: BlobId, number: u32, data: &[u8]) -> Result<(), Error> {
-        self.try_append(blob, number, data).map_err(|error| self.write_failure(error))
-    }
-
-    /// Closes the last pack; all packs are then durable.
-    pub(crate) fn finish_packs(mut self) -> Result<Vec<PartChecksum>, Error> {
-        self.close_pack().map_err(|error| self.write_failure(error))?;
-        Ok(self.written)
-    }
-
-    fn try_append(&mut self, blob: BlobId, number: u32, data: &[u8]) -> io::Result<()> {
+    pub(crate) fn append_chunk(&mut self, blob: BlobId, number: u32, data: &[u8]) -> Result<()> {
         assert!(data.len() <= CHUNK_BYTES, "the caller has checked the chunk's length");
-        let (mut file, bytes) = match self.open.take() {
-            Some(open) => open,
-            None => {
-                let mut file = ChecksumWriter::create(&self.folder.join(self.open_name()))?;
-                file.write_all(MAGIC)?;
-                (file, 0)
-            }
-        };
         let (id, length, sha256) = (blob.to_string(), data.len() as u32, Sha256::digest(data));
-        for field in [id.as_bytes(), &number.to_le_bytes(), &length.to_le_bytes(), &sha256, data] {
-            file.write_all(field)?;
-        }
-        self.open = Some((file, bytes + data.len()));
-        if bytes + data.len() >= PACK_BYTES { self.close_pack() } else { Ok(()) }
-    }
-
-    fn close_pack(&mut self) -> io::Result<()> {
-        let Some((file, _)) = self.open.take() else { return Ok(()) };
-        self.written.push(PartChecksum { name: self.open_name(), sha256: file.finish()? });
-        Ok(())
-    }
-
-    fn open_name(&self) -> String {
-        format!("chunks-{:05}", self.written.len() + 1)
-    }
-
-    fn write_failure(&self, error: io::Error) -> Error {
-        self.folder.join(self.open_name()).io_failure("write", error)
+        self.append(|file| {
+            for field in [id.as_bytes(), &number.to_le_bytes(), &length.to_le_bytes(), &sha256, data] {
+                file.write_all(field)?;
+            }
+            Ok(length.into())
+        })
     }
 }
 
@@ -96,9 +68,7 @@ impl PackEntryHeader {
     pub(crate) fn entry_bytes(&self) -> u64 {
         HEADER_BYTES + u64::from(self.length)
     }
-}
 
-impl PackEntryHeader {
     /// Adds the chunk's identity and checksum to `digest`.
     pub(crate) fn add_to_digest(&self, digest: &mut Sha256) {
         digest.update(proto::encode(&(self.blob, self.number, self.sha256)));
@@ -114,9 +84,9 @@ pub(crate) struct PackReader {
 }
 
 impl PackReader {
-    pub(crate) fn open(path: BackupPath) -> Result<Self, Error> {
-        let file = BackupFileReader::open(&path).map_err(|error| path.io_failure("read", error))?;
-        let mut pack = Self { path, file, unread_bytes: 0 };
+    pub(crate) fn open(path: BackupPath) -> Result<Self> {
+        let mut pack =
+            Self { file: BackupFileReader::open(&path).map_err(path.cannot("read"))?, path, unread_bytes: 0 };
         match pack.read_array()? == *MAGIC {
             true => Ok(pack),
             false => Err(corruption_error(&pack.path, "it holds no chunks")),
@@ -124,17 +94,17 @@ impl PackReader {
     }
 
     /// Opens a pack at the chunk that follows `offset` [bytes of entries](PackEntryHeader::entry_bytes).
-    pub(crate) fn open_at(path: BackupPath, offset: u64) -> Result<Self, Error> {
-        let mut file = BackupFileReader::open(&path).map_err(|error| path.io_failure("read", error))?;
+    pub(crate) fn open_at(path: BackupPath, offset: u64) -> Result<Self> {
+        let mut file = BackupFileReader::open(&path).map_err(path.cannot("read"))?;
         file.skip_bytes(MAGIC.len() + offset as usize);
         Ok(Self { path, file, unread_bytes: 0 })
     }
 
     /// Skips to the next chunk; `None` at the end.
-    pub(crate) fn next_header(&mut self) -> Result<Option<PackEntryHeader>, Error> {
+    pub(crate) fn next_header(&mut self) -> Result<Option<PackEntryHeader>> {
         self.file.skip_bytes(std::mem::take(&mut self.unread_bytes) as usize);
         let is_at_end = self.file.fill_buf().map(<[u8]>::is_empty);
-        if is_at_end.map_err(|error| self.path.io_failure("read", error))? {
+        if is_at_end.map_err(self.path.cannot("read"))? {
             return Ok(None);
         }
         let id: [u8; 32] = self.read_array()?;
@@ -149,7 +119,7 @@ impl PackReader {
     }
 
     /// The verified data of `header`, which [`next_header`](Self::next_header) has just returned.
-    pub(crate) fn read_data(&mut self, header: &PackEntryHeader) -> Result<Bytes, Error> {
+    pub(crate) fn read_data(&mut self, header: &PackEntryHeader) -> Result<Bytes> {
         let mut data = vec![0; std::mem::take(&mut self.unread_bytes) as usize];
         self.file.read_exact(&mut data).map_err(|error| corruption_error(&self.path, error))?;
         if Sha256::digest(&data)[..] != header.sha256 {
@@ -159,7 +129,7 @@ impl PackReader {
         Ok(data.into())
     }
 
-    fn read_array<const N: usize>(&mut self) -> Result<[u8; N], Error> {
+    fn read_array<const N: usize>(&mut self) -> Result<[u8; N]> {
         let mut bytes = [0; N];
         self.file.read_exact(&mut bytes).map_err(|error| corruption_error(&self.path, error))?;
         Ok(bytes)
@@ -173,7 +143,7 @@ mod tests {
 
     const ID: &str = "000102030405060708090a0b0c0d0e0f";
 
-    fn read_all(path: &Path) -> Result<Vec<(u32, Bytes)>, Error> {
+    fn read_all(path: &Path) -> Result<Vec<(u32, Bytes)>> {
         let (mut pack, mut chunks) = (PackReader::open(path.into())?, Vec::new());
         while let Some(header) = pack.next_header()? {
             chunks.push((header.number, pack.read_data(&header)?));
@@ -187,7 +157,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let mut packs = PackWriter::new(&folder.path().into());
         packs.append_chunk(ID.parse().expect("an id"), 7, b"abc").expect("written");
-        let path = folder.path().join(&packs.finish_packs().expect("written")[0].name);
+        let path = folder.path().join(&packs.finish_files().expect("written")[0].name);
         let bytes = std::fs::read(&path).expect("a pack");
         assert_eq!(bytes[..58], *format!("flotilla chunks 1\n{ID}\x07\0\0\0\x03\0\0\0").as_bytes());
         let sha256 = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";

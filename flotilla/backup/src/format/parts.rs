@@ -6,10 +6,11 @@
 //!
 //! Sort keys must be strictly increasing: merging relies on it.
 
+use super::file_series::{FILE_BYTES, FileSeries, SeriesFile};
 use super::gzip::{GzipReader, ParallelGzipWriter};
 use super::merge::SortedEntrySource;
 use super::read_ahead::ReadAheadReader;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::store::path::BackupPath;
 use crate::store::stream::{BackupFileReader, ChecksumWriter};
 use key_files::backup_entry::{BackupEntryOrTombstone, EntrySortKey, KeyOrSequenceValue};
@@ -18,9 +19,6 @@ use std::io::{self, Read, Write};
 
 /// The header of each part; its last digit is the format version.
 const MAGIC: &[u8; 18] = b"flotilla backup 1\n";
-
-/// Uncompressed size at which a part is closed, so that damage is confined to one part.
-const PART_BYTES: u64 = 64 << 20;
 
 /// How many parts a reader that reads ahead has open. Each buffers that fraction of a part, which keeps all their threads busy.
 const READ_AHEAD_PARTS: usize = 2;
@@ -32,81 +30,31 @@ pub(crate) struct PartChecksum {
     pub(crate) sha256: String,
 }
 
-/// Writes entries to files in a folder.
-pub(crate) struct BackupPartWriter {
-    folder: BackupPath,
-    written: Vec<PartChecksum>,
-    open: Option<OpenPartFile>,
-    bytes: u64,
+pub(crate) fn file_names(files: &[PartChecksum]) -> Vec<String> {
+    files.iter().map(|file| file.name.clone()).collect()
 }
 
-struct OpenPartFile {
-    name: String,
-    path: BackupPath,
-    file: ParallelGzipWriter<ChecksumWriter>,
-    bytes: u64,
+/// Writes entries to files in a folder.
+pub(crate) type BackupPartWriter = FileSeries<ParallelGzipWriter<ChecksumWriter>>;
+
+impl SeriesFile for ParallelGzipWriter<ChecksumWriter> {
+    fn name(number: usize) -> String {
+        format!("part-{number:05}.gz")
+    }
+
+    fn begin(file: ChecksumWriter) -> io::Result<Self> {
+        let mut file = Self::new(file)?;
+        file.write_all(MAGIC).map(|()| file)
+    }
+
+    fn end(self) -> io::Result<ChecksumWriter> {
+        self.finish()
+    }
 }
 
 impl BackupPartWriter {
-    pub(crate) fn new(folder: &BackupPath) -> Self {
-        Self { folder: folder.clone(), written: Vec::new(), open: None, bytes: 0 }
-    }
-
-    /// Uncompressed bytes added so far.
-    pub(crate) fn uncompressed_bytes(&self) -> u64 {
-        self.bytes
-    }
-
-    /// Appends an entry.
-    ///
-    /// # Errors
-    /// If the write fails.
-    pub(crate) fn append_entry(
-        &mut self,
-        entry: &BackupEntryOrTombstone<KeyOrSequenceValue>,
-    ) -> Result<(), Error> {
-        let mut open = match self.open.take() {
-            Some(open) => open,
-            None => self.start_part()?,
-        };
-        let bytes =
-            entry.write_entry(&mut open.file).map_err(|error| open.path.io_failure("write", error))?;
-        open.bytes += bytes;
-        self.bytes += bytes;
-        let is_full = open.bytes >= PART_BYTES;
-        self.open = Some(open);
-        if is_full { self.close_part() } else { Ok(()) }
-    }
-
-    fn start_part(&self) -> Result<OpenPartFile, Error> {
-        let name = format!("part-{:05}.gz", self.written.len() + 1);
-        let path = self.folder.join(&name);
-        let begun = || -> io::Result<_> {
-            let mut file = ParallelGzipWriter::new(ChecksumWriter::create(&path)?)?;
-            file.write_all(MAGIC)?;
-            Ok(file)
-        };
-        let file = begun().map_err(|error| path.io_failure("write", error))?;
-        Ok(OpenPartFile { name, path, file, bytes: 0 })
-    }
-
-    fn close_part(&mut self) -> Result<(), Error> {
-        let Some(OpenPartFile { name, path, file, .. }) = self.open.take() else { return Ok(()) };
-        let sha256 = file
-            .finish()
-            .and_then(ChecksumWriter::finish)
-            .map_err(|error| path.io_failure("write", error))?;
-        self.written.push(PartChecksum { name, sha256 });
-        Ok(())
-    }
-
-    /// Closes the last part; all parts are then durable.
-    ///
-    /// # Errors
-    /// If the write fails.
-    pub(crate) fn finish_parts(mut self) -> Result<Vec<PartChecksum>, Error> {
-        self.close_part()?;
-        Ok(self.written)
+    pub(crate) fn append_entry(&mut self, entry: &BackupEntryOrTombstone<KeyOrSequenceValue>) -> Result<()> {
+        self.append(|file| entry.write_entry(file))
     }
 }
 
@@ -121,8 +69,8 @@ pub(crate) struct BackupPartReader {
 
 impl BackupPartReader {
     /// Reads these files, in their order.
-    pub(crate) fn new(mut files: Vec<BackupPath>) -> Self {
-        files.reverse();
+    pub(crate) fn new(folder: &BackupPath, names: &[String]) -> Self {
+        let files = names.iter().rev().map(|name| folder.join(name)).collect();
         Self { files, open: VecDeque::new(), reads_ahead: false, last: None }
     }
 
@@ -131,15 +79,15 @@ impl BackupPartReader {
         self.reads_ahead = true;
     }
 
-    fn open_next_parts(&mut self) -> Result<(), Error> {
+    fn open_next_parts(&mut self) -> Result<()> {
         let open_max = if self.reads_ahead { READ_AHEAD_PARTS } else { 1 };
         while self.open.len() < open_max
             && let Some(path) = self.files.pop()
         {
             let mut file = open_part(&path)?;
             if self.reads_ahead {
-                let ahead = ReadAheadReader::start(file, PART_BYTES as usize / READ_AHEAD_PARTS);
-                file = Box::new(ahead.map_err(|error| path.io_failure("read", error))?);
+                let ahead = ReadAheadReader::start(file, FILE_BYTES as usize / READ_AHEAD_PARTS);
+                file = Box::new(ahead.map_err(path.cannot("read"))?);
             }
             self.open.push_back((path, file));
         }
@@ -151,8 +99,8 @@ pub(crate) fn corruption_error(path: &BackupPath, why: impl std::fmt::Display) -
     Error::Failed(format!("{} is damaged: {why}", path.display()))
 }
 
-fn open_part(path: &BackupPath) -> Result<Box<dyn Read + Send>, Error> {
-    let file = BackupFileReader::open(path).map_err(|error| path.io_failure("read", error))?;
+fn open_part(path: &BackupPath) -> Result<Box<dyn Read + Send>> {
+    let file = BackupFileReader::open(path).map_err(path.cannot("read"))?;
     let mut file = GzipReader::buffered(file);
     let mut head = [0; MAGIC.len()];
     file.read_exact(&mut head).map_err(|error| corruption_error(path, error))?;
@@ -168,11 +116,11 @@ fn open_part(path: &BackupPath) -> Result<Box<dyn Read + Send>, Error> {
 impl SortedEntrySource for BackupPartReader {
     type Held = KeyOrSequenceValue;
 
-    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<KeyOrSequenceValue>>, Error> {
+    fn next(&mut self) -> Result<Option<BackupEntryOrTombstone<KeyOrSequenceValue>>> {
         loop {
             self.open_next_parts()?;
             let Some((path, file)) = self.open.front_mut() else { return Ok(None) };
-            let entry: Option<BackupEntryOrTombstone<KeyOrSequenceValue>> =
+            let entry =
                 BackupEntryOrTombstone::read_entry(file).map_err(|why| corruption_error(path, why))?;
             let Some(entry) = entry else {
                 self.open.pop_front();
@@ -200,19 +148,19 @@ mod tests {
         for shard in 0..5 {
             let place = EntrySortKey { shard, ..EntrySortKey::default() };
             writer.append_entry(&BackupEntryOrTombstone { place, held: None }).unwrap();
-            writer.close_part().unwrap();
+            writer.close_file().unwrap();
         }
-        let files = Vec::from_iter(writer.finish_parts().unwrap().iter().map(|part| folder.join(&part.name)));
-        let read_shards = || -> Result<Vec<u32>, Error> {
-            let mut reader = BackupPartReader::new(files.clone());
+        let names = file_names(&writer.finish_files().unwrap());
+        let read_shards = || -> Result<Vec<u32>> {
+            let mut reader = BackupPartReader::new(&folder, &names);
             reader.enable_read_ahead();
             std::iter::from_fn(|| reader.next().transpose())
                 .map(|entry| entry.map(|it| it.place.shard))
                 .collect()
         };
         assert_eq!(read_shards().unwrap(), [0, 1, 2, 3, 4]);
-        let bytes = std::fs::read(&files[3].address).unwrap();
-        std::fs::write(&files[3].address, &bytes[..bytes.len() - 1]).unwrap();
+        let bytes = std::fs::read(directory.path().join(&names[3])).unwrap();
+        std::fs::write(directory.path().join(&names[3]), &bytes[..bytes.len() - 1]).unwrap();
         assert!(read_shards().unwrap_err().to_string().contains("part-00004.gz is damaged"));
     }
 }

@@ -7,7 +7,8 @@ use super::damage::{BackupDamage, ChunkSet};
 use super::inventory::BackupInventory;
 use super::manifest::{StoredBackup, merge_chain};
 use super::packs::{PackEntryHeader, PackReader};
-use crate::error::Error;
+use crate::cluster::chunk_client::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX};
+use crate::error::{Error, Result};
 use crate::store::path::BackupPath;
 use bytes::Bytes;
 use service_host::chunks::{Blob, BlobId};
@@ -34,7 +35,7 @@ impl StoredFiles {
     pub(crate) async fn from_chain(
         chain: &[StoredBackup],
         inventory: BackupInventory,
-    ) -> Result<(Self, Option<BackupDamage>), Error> {
+    ) -> Result<(Self, Option<BackupDamage>)> {
         let (files, manifest) = (Self::new(inventory.blobs, chain), &chain[0].manifest);
         let missing = files.missing_chunks().await?;
         let damage = BackupDamage::find(&manifest.spaces, merge_chain(chain)?, &missing).await?;
@@ -88,7 +89,7 @@ impl StoredFiles {
     }
 
     /// The chunks that no pack has.
-    pub(crate) async fn missing_chunks(&self) -> Result<ChunkSet, Error> {
+    pub(crate) async fn missing_chunks(&self) -> Result<ChunkSet> {
         let mut chunks = self.chunks();
         while chunks.next_header()?.is_some() {
             consume_budget().await;
@@ -108,7 +109,7 @@ pub(crate) struct StoredChunks<'a> {
 
 impl StoredChunks<'_> {
     /// Advances to the next chunk; `None` at the end.
-    pub(crate) fn next_header(&mut self) -> Result<Option<PackEntryHeader>, Error> {
+    pub(crate) fn next_header(&mut self) -> Result<Option<PackEntryHeader>> {
         loop {
             if self.wanted.is_empty() {
                 return Ok(None);
@@ -128,9 +129,20 @@ impl StoredChunks<'_> {
         }
     }
 
-    /// The verified data of `header`, which [`next_header`](Self::next_header) has just returned.
-    pub(crate) fn read_data(&mut self, header: &PackEntryHeader) -> Result<Bytes, Error> {
-        self.open.as_mut().expect("the header's pack is still open").read_data(header)
+    /// The next chunks with their data, as many as a command transfers at once; empty at the end.
+    pub(crate) fn next_batch(&mut self) -> Result<Vec<(PackEntryHeader, Bytes)>> {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while batch.len() < BATCH_CHUNKS_MAX
+            && bytes < BATCH_BYTES_MAX
+            && let Some(header) = self.next_header()?
+        {
+            bytes += header.length as usize;
+            batch.push((
+                header,
+                self.open.as_mut().expect("the header's pack is still open").read_data(&header)?,
+            ));
+        }
+        Ok(batch)
     }
 
     fn take_if_wanted(&mut self, header: &PackEntryHeader) -> bool {

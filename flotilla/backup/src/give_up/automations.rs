@@ -5,8 +5,8 @@ use super::source::ShardSource;
 use crate::automation::pauses::{BACKUP_PRUNING, PauseClient};
 use crate::automation::rules::RestoredRules;
 use crate::automation::tokens::{TOKENS, list_token_names};
-use crate::cluster::admin::AdminClient;
-use crate::error::Error;
+use crate::cluster::connector::Context;
+use crate::error::Result;
 use crate::observer::Observer;
 use client::Client;
 use common::btree::CollectBTree;
@@ -22,10 +22,10 @@ const OFFSET_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The controller ends the pauses with the give-up, except those of all that deletes.
 pub(super) async fn pause_automations(
-    (admin, pauses): (&AdminClient, &PauseClient),
+    (admin, pauses): (&Context, &PauseClient),
     rules: &RestoredRules,
     source: &ShardSource,
-) -> Result<(), Error> {
+) -> Result<()> {
     let mut review = rules.deleting().into_iter().map(|(name, _)| name.to_owned()).collect_set();
     if has_later_backup(admin, source).await? {
         review.insert(BACKUP_PRUNING.to_owned());
@@ -38,7 +38,7 @@ pub(super) async fn report_tokens(
     client: &Client,
     pauses: &PauseClient,
     observer: &dyn Observer,
-) -> Result<(), Error> {
+) -> Result<()> {
     let [valid, inactive] = list_token_names(client).await?.map(|names| names.join(" "));
     if !valid.is_empty() {
         observer.warn(&format!("these tokens stay valid: {valid}"));
@@ -54,11 +54,12 @@ pub(super) async fn report_tokens(
 }
 
 /// Whether the last good backup or restore point may be the only copy of data that does not return.
-async fn has_later_backup(admin: &AdminClient, source: &ShardSource) -> Result<bool, Error> {
+async fn has_later_backup(admin: &Context, source: &ShardSource) -> Result<bool> {
     let now_ms = SystemClock.now_ms();
     let mut last_ms = None;
     for kind in BackupScheduleKind::ALL {
-        let age_ms = admin.fetch_schedule_status(kind).await?.and_then(|it| it.last_good().and(it.age_ms));
+        let status = admin.fetch_status(kind).await?;
+        let age_ms = status.last_good().and(status.age_ms);
         last_ms = last_ms.max(age_ms.map(|age_ms| now_ms.saturating_sub(age_ms)));
     }
     // A partial backup may come from a stale replica, whatever its date.
@@ -72,7 +73,7 @@ pub(super) async fn lower_offsets(
     source: &ShardSource,
     waiting: &LostShards,
     observer: &dyn Observer,
-) -> Result<(), Error> {
+) -> Result<()> {
     if is_on(Mutation::KeepOffsetsBeyondEnd) {
         return Ok(());
     }

@@ -3,12 +3,11 @@
 
 use super::source::{ShardSource, owned_blobs};
 use super::upload::ShardUploader;
-use crate::cluster::chunk_client::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, ChunkClient};
+use crate::cluster::chunk_client::ChunkClient;
 use crate::cluster::connector::Context;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::stored_files::StoredFiles;
 use crate::kinds::spaces_naming_blobs;
-use bytes::Bytes;
 use client::{Client, Range};
 use futures_util::future::try_join_all;
 use futures_util::{TryStreamExt, stream};
@@ -31,7 +30,7 @@ pub(super) async fn record_blobs(
     source: &ShardSource,
     mut owned: BTreeSet<Blob>,
     uploader: &mut ShardUploader,
-) -> Result<(), Error> {
+) -> Result<()> {
     let Some(space) = source.space_id(chunks::SPACE) else { return Ok(()) };
     let (lost, mut elsewhere) = (uploader.waiting().clone(), Vec::new());
     let scans = spaces_naming_blobs().filter(|name| source.space_id(name).is_some());
@@ -48,7 +47,7 @@ pub(super) async fn record_blobs(
 }
 
 /// The blobs that served keys of `space` own, and whose records were in the `lost` shards.
-async fn blobs_without_records(client: &Client, space: &str, lost: &LostShards) -> Result<Vec<Blob>, Error> {
+async fn blobs_without_records(client: &Client, space: &str, lost: &LostShards) -> Result<Vec<Blob>> {
     let mut scan = client.space(space).with_deadline(SCAN_TIMEOUT)?.scan(Range::default()).allow_partial();
     let mut blobs = Vec::new();
     while let Some(page) = scan.next_page().await? {
@@ -70,11 +69,7 @@ async fn blobs_without_records(client: &Client, space: &str, lost: &LostShards) 
 
 /// Writes the backup's chunks of all blobs that the cluster has. The lost nodes may have had the only copies, whichever shard owns
 /// them, and a file that comes back may have been deleted.
-pub(super) async fn restore_chunks(
-    client: &Client,
-    context: &Context,
-    source: &ShardSource,
-) -> Result<(), Error> {
+pub(super) async fn restore_chunks(client: &Client, context: &Context, source: &ShardSource) -> Result<()> {
     if source.backup().is_none_or(|backup| !backup.manifest.needs_packs()) {
         return Ok(());
     }
@@ -87,36 +82,25 @@ pub(super) async fn restore_chunks(
     }
     let (files, target) =
         (StoredFiles::new(recorded, &source.chain), ChunkClient::new(client, context).await?);
-    let (mut stored, mut batch, mut bytes) = (files.chunks(), Vec::new(), 0);
-    while let Some(header) = stored.next_header()? {
-        let data = stored.read_data(&header)?;
-        bytes += data.len();
-        batch.push(restore_chunk((&records, &target), files.blob(header.blob), header.number, data));
-        if batch.len() == BATCH_CHUNKS_MAX || bytes >= BATCH_BYTES_MAX {
-            try_join_all(std::mem::take(&mut batch)).await?;
-            bytes = 0;
-        }
+    let mut stored = files.chunks();
+    while let batch @ [_, ..] = &stored.next_batch()?[..] {
+        let puts = batch.iter().map(async |(it, data)| {
+            match target.restore_chunk(it.blob, it.number, data.clone()).await {
+                // The blob may be deleted at any time.
+                Err(why)
+                    if records.get(chunks::encode_blob_record(files.blob(it.blob)).0).await?.is_some() =>
+                {
+                    Err(why)
+                }
+                _ => Ok(()),
+            }
+        });
+        try_join_all(puts).await?;
     }
-    try_join_all(batch).await?;
     match scan.missing_shards() {
         unread if unread.is_empty() => Ok(()),
         unread => Err(Error::Failed(format!(
             "the chunks of the shards {unread} are not restored, because no group answers for them"
         ))),
-    }
-}
-
-/// The blob may be deleted at any time.
-async fn restore_chunk(
-    (records, target): (&Client, &ChunkClient),
-    blob: Blob,
-    number: u32,
-    data: Bytes,
-) -> Result<(), Error> {
-    match target.restore_chunk(blob.id, number, data).await {
-        Err(why) if records.get(chunks::encode_blob_record(blob).0).await?.is_some() => {
-            Err(Error::Failed(format!("cannot restore chunk {number} of blob {}: {why}", blob.id)))
-        }
-        _ => Ok(()),
     }
 }

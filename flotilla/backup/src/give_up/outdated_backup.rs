@@ -6,9 +6,9 @@ use super::source::ShardSource;
 use crate::automation::rules::all_automations;
 use crate::cluster::connector::Context;
 use crate::cluster::last_point::fetch_later_point;
-use crate::datasets::kinds::{TOPIC, dataset_kinds};
+use crate::datasets::kinds::TOPIC;
 use crate::datasets::space_roles::SpaceRoles;
-use crate::error::Error;
+use crate::error::Result;
 use client::Client;
 use futures_util::future::try_join_all;
 use service_host::{LostShards, chunks};
@@ -28,7 +28,7 @@ pub(super) async fn describe_outdated_data(
     context: &Context,
     source: &ShardSource,
     lost: &LostShards,
-) -> Result<String, Error> {
+) -> Result<String> {
     let Some(backup) = source.backup() else { return Ok(String::new()) };
     let mut text = String::new();
     for space in &backup.manifest.spaces {
@@ -36,7 +36,7 @@ pub(super) async fn describe_outdated_data(
             text.push_str(&describe_recreated("space", &space.name));
         }
     }
-    let roles = SpaceRoles::new(dataset_kinds());
+    let roles = SpaceRoles::all();
     // A topic's entry in the list of topics is its rule of retention.
     let topic_list = all_automations().into_iter().find(|it| {
         it.deletes_in == Some(it.space)

@@ -2,7 +2,7 @@
 
 use super::source::ShardSource;
 use crate::backup::last_write::{fetch_last_write_ms, format_write_time};
-use crate::error::Error;
+use crate::error::{Error, Result};
 use client::Client;
 use kvserver::service::ControllerMapJson;
 use proto::{GroupId, NodeId};
@@ -33,7 +33,7 @@ pub(super) async fn check_not_served(
     group: GroupId,
     lost: &LostShards,
     is_given_up: bool,
-) -> Result<(), Error> {
+) -> Result<()> {
     if is_given_up || lost.shards.is_empty() {
         return Ok(());
     }
@@ -63,7 +63,7 @@ pub(super) async fn describe(
     group: GroupId,
     lost: &LostShards,
     source: &ShardSource,
-) -> Result<String, Error> {
+) -> Result<String> {
     let (shards, count) = (&lost.shards, lost.shards.iter().count());
     let mut lines = vec![format!("{group} has {count} of {} shards: {shards}", lost.shard_count)];
     lines.push("They hold that share of the keys, files and partitions.".to_owned());

@@ -7,17 +7,16 @@ use super::upload::ShardUploader;
 use crate::automation::rules::RestoredRules;
 use crate::automation::tokens::TOKENS;
 use crate::check::verify_backups;
-use crate::cluster::admin::fetch_cluster_id;
 use crate::cluster::connector::Context;
 use crate::cluster::space_list::fetch_latest_spaces;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::manifest::{StoredBackup, merge_chain};
 use crate::format::merge::SortedEntrySource;
 use crate::kinds::{blob_owners, check_features, find_space_id};
 use crate::store::path::BackupPath;
 use client::Client;
 use common::btree::CollectBTree;
-use key_files::backup_entry::{BackupEntryOrTombstone, BackupKeyExpiry, EntrySortKey, KeyOrSequenceValue};
+use key_files::backup_entry::{BackupEntryOrTombstone, EntrySortKey, KeyOrSequenceValue};
 use kvserver::machine::RecreatedEntry;
 use kvserver::service::SpaceJson;
 use proto::{SpaceId, Version};
@@ -44,15 +43,15 @@ impl ShardSource {
         client: &Client,
         context: &Context,
         groups: &[&LostShards],
-    ) -> Result<Self, Error> {
+    ) -> Result<Self> {
         let spaces = fetch_latest_spaces(client, context).await?;
         check_features(&spaces)?;
         let Some(folder) = folder else { return Ok(Self { chain: Vec::new(), spaces }) };
-        let chain = StoredBackup::open_backup(folder)?.lock_with_ancestors()?;
+        let chain = StoredBackup::open_chain(folder)?;
         let manifest = &chain[0].manifest;
         let is_renamed =
             |old: &SpaceJson| spaces.iter().any(|space| space.id == old.id && space.name != old.name);
-        let is_own = match manifest.cluster_id.as_ref().zip(fetch_cluster_id(context).await?) {
+        let is_own = match manifest.cluster_id.as_ref().zip(context.fetch_cluster_id().await?) {
             Some((of_backup, own)) => *of_backup == own,
             None => {
                 manifest.cluster == client.cluster().await?.name && !manifest.spaces.iter().any(is_renamed)
@@ -93,7 +92,7 @@ impl ShardSource {
     }
 
     /// The keys of the `lost` shards in each space of the cluster. A space that the backup lacks shows with none.
-    pub(super) async fn count_keys(&self, lost: &LostShards) -> Result<BTreeMap<&str, u64>, Error> {
+    pub(super) async fn count_keys(&self, lost: &LostShards) -> Result<BTreeMap<&str, u64>> {
         let mut counts = self.loaded_spaces().into_values().map(|name| (name, 0)).collect_map();
         let count = async |space, _, content| {
             *counts.entry(space).or_default() += u64::from(matches!(content, KeyOrSequenceValue::Key { .. }));
@@ -104,7 +103,7 @@ impl ShardSource {
     }
 
     /// The rules that return in the `lost` shards. Tokens are not among them: the nodes decide which return.
-    pub(super) async fn find_rules(&self, lost: &LostShards) -> Result<RestoredRules, Error> {
+    pub(super) async fn find_rules(&self, lost: &LostShards) -> Result<RestoredRules> {
         let mut rules = RestoredRules::new();
         rules.collect_fallbacks(lost, |space| self.space_id(space).is_some());
         self.for_each_key(lost, |space, key, value| rules.collect(space, key, value)).await?;
@@ -118,7 +117,7 @@ impl ShardSource {
         space: &str,
         prefix: &str,
         shard_count: u32,
-    ) -> Result<Vec<(Vec<u8>, Vec<u8>)>, Error> {
+    ) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
         let shard = proto::shard_of(prefix.as_bytes(), shard_count);
         let (shards, mut found) = (LostShards::new([shard].into_iter().collect(), shard_count), Vec::new());
         self.for_each_key(&shards, |name, key, value| {
@@ -135,7 +134,7 @@ impl ShardSource {
         &self,
         lost: &LostShards,
         offsets: &ConsumerOffsets,
-    ) -> Result<PartitionEnds, Error> {
+    ) -> Result<PartitionEnds> {
         let mut ends = PartitionEnds::default();
         self.for_each_key(lost, |space, key, value| offsets.collect_end(&mut ends, space, key, value))
             .await?;
@@ -148,7 +147,7 @@ impl ShardSource {
         &self,
         uploader: &mut ShardUploader,
         tree_revisions: Option<&[(String, u64)]>,
-    ) -> Result<BTreeSet<Blob>, Error> {
+    ) -> Result<BTreeSet<Blob>> {
         let (lost, mut owned) = (uploader.waiting().clone(), BTreeSet::new());
         let rewrites = self
             .central_keys(&lost)
@@ -180,7 +179,15 @@ impl ShardSource {
                 *floor = backup.manifest.tree_floor(root.name(), now_ms).max(*floor);
             }
             owned.extend(owned_blobs(name, &key, &value)?);
-            uploader.add(RecreatedEntry::key(space, key, value, version, self.ttl_ms(expiry))).await
+            uploader
+                .add(RecreatedEntry::key(
+                    space,
+                    key,
+                    value,
+                    version,
+                    expiry.ttl_ms(self.chain[0].manifest.taken_ms),
+                ))
+                .await
         };
         self.for_each_entry(&lost, upload).await?;
         for (space, key, rewrite, old) in rewrites {
@@ -195,28 +202,13 @@ impl ShardSource {
         Ok(owned)
     }
 
-    /// As in a restore, a key keeps the time that it had left, and one on a lease gets the lease's TTL.
-    fn ttl_ms(&self, expiry: BackupKeyExpiry) -> Option<u64> {
-        match expiry {
-            BackupKeyExpiry::Forever => None,
-            BackupKeyExpiry::Until(until_ms) => {
-                Some(until_ms.saturating_sub(self.backup()?.manifest.taken_ms))
-            }
-            BackupKeyExpiry::Lease(ttl_ms) => Some(ttl_ms),
-        }
-    }
-
     /// By id. The blobs' records follow from their owners, and the nodes know the signing key.
     fn loaded_spaces(&self) -> BTreeMap<u32, &str> {
         let all = self.spaces.iter().map(|space| (space.id, space.name.as_str()));
         all.filter(|(_, name)| ![chunks::SPACE, access::SIGNING_SPACE].contains(name)).collect_map()
     }
 
-    async fn for_each_key(
-        &self,
-        lost: &LostShards,
-        mut visit: impl FnMut(&str, &[u8], &[u8]),
-    ) -> Result<(), Error> {
+    async fn for_each_key(&self, lost: &LostShards, mut visit: impl FnMut(&str, &[u8], &[u8])) -> Result<()> {
         let visit_entry = async |space, place: EntrySortKey, content| {
             if let KeyOrSequenceValue::Key { value, .. } = content {
                 visit(space, &place.key, &value);
@@ -230,8 +222,8 @@ impl ShardSource {
     async fn for_each_entry<'a>(
         &'a self,
         lost: &LostShards,
-        mut visit: impl AsyncFnMut(&'a str, EntrySortKey, KeyOrSequenceValue) -> Result<(), Error>,
-    ) -> Result<(), Error> {
+        mut visit: impl AsyncFnMut(&'a str, EntrySortKey, KeyOrSequenceValue) -> Result<()>,
+    ) -> Result<()> {
         let (spaces, mut entries) = (self.loaded_spaces(), merge_chain(&self.chain)?);
         while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
             consume_budget().await;
@@ -247,7 +239,7 @@ impl ShardSource {
 
 /// # Errors
 /// If the key is unreadable. To go on would let the nodes delete its chunks.
-pub(super) fn owned_blobs(space: &str, key: &[u8], value: &[u8]) -> Result<Vec<Blob>, Error> {
+pub(super) fn owned_blobs(space: &str, key: &[u8], value: &[u8]) -> Result<Vec<Blob>> {
     let blobs = blob_owners(space).iter().map(|kind| kind.blobs_of(key, value));
     let unreadable = |error| {
         Error::Failed(format!(

@@ -1,6 +1,6 @@
 //! Sends the entries of recreated shards to the cluster, in pieces of one shard each.
 
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::random_id::random_u64;
 use client::Client;
 use futures_util::{TryStreamExt, stream};
@@ -30,7 +30,7 @@ pub(super) struct ShardUploader {
 
 impl ShardUploader {
     /// Takes over from any other run.
-    pub(super) async fn begin(client: &Client, group: GroupId, shard_count: u32) -> Result<Self, Error> {
+    pub(super) async fn begin(client: &Client, group: GroupId, shard_count: u32) -> Result<Self> {
         let (copy, waiting) = (ShardCopyId(random_u64()), LostShards::new(ShardSet::default(), shard_count));
         let mut uploader =
             Self { client: client.clone(), group, copy, waiting, pieces: BTreeMap::new(), buffered_bytes: 0 };
@@ -45,7 +45,7 @@ impl ShardUploader {
     }
 
     /// Adds an entry of a waiting shard.
-    pub(super) async fn add(&mut self, entry: RecreatedEntry) -> Result<(), Error> {
+    pub(super) async fn add(&mut self, entry: RecreatedEntry) -> Result<()> {
         if self.buffered_bytes + entry.size_bytes() > BUFFER_BYTES_MAX {
             self.flush(false).await?;
         }
@@ -55,14 +55,14 @@ impl ShardUploader {
     }
 
     /// Completes the shards, and has them served.
-    pub(super) async fn activate(&mut self) -> Result<(), Error> {
+    pub(super) async fn activate(&mut self) -> Result<()> {
         // The last pieces are empty, which leaves the node room for its tokens.
         self.flush(false).await?;
         self.flush(true).await?;
         self.send(RecreationStep::Activate).await.map(drop)
     }
 
-    async fn flush(&mut self, is_last: bool) -> Result<(), Error> {
+    async fn flush(&mut self, is_last: bool) -> Result<()> {
         let mut steps = Vec::new();
         for (&shard, (number, entries)) in
             self.pieces.iter_mut().filter(|(_, (_, entries))| is_last || !entries.is_empty())
@@ -85,7 +85,7 @@ impl ShardUploader {
             .await
     }
 
-    pub(super) async fn send(&self, step: RecreationStep) -> Result<ShardSet, Error> {
+    pub(super) async fn send(&self, step: RecreationStep) -> Result<ShardSet> {
         let request = proto::encode(&RecreationRequest::new(self.group, self.copy, step));
         proto::decode(&self.client.post(PATH, request.into()).await?).map_err(Error::from_error)
     }

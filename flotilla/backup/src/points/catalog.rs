@@ -3,15 +3,14 @@
 //! A name never gets other contents, so a refresh lists the folder and reads only the manifests that are new. Damage is recorded
 //! by a marker file, through which every recorder, compactor and reader of the folder learns of it.
 
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::checksums::FileProblem;
 use crate::format::manifest::{BackupManifest, CHAIN_MAX, StoredBackup};
 use crate::observer::Observer;
 use crate::retention::history::BackupCoverage;
-use crate::retention::removal::is_absent;
 use crate::retention::rollback::PINNED;
-use crate::store::path::{BackupPath, MANIFEST};
-use crate::store::point_name::{PointKey, PointName, group_generations};
+use crate::store::path::{BackupPath, MANIFEST, is_absent};
+use crate::store::point_name::{DAMAGED, PointKey, PointName, group_generations};
 use bytes::Bytes;
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -105,21 +104,21 @@ impl CatalogPoint {
 }
 
 impl PointCatalog {
-    pub(super) fn read(folder: &BackupPath) -> Result<Self, Error> {
+    pub(super) fn read(folder: &BackupPath) -> Result<Self> {
         let mut catalog = Self { folder: folder.clone(), ..Self::default() };
         catalog.refresh()?;
         Ok(catalog)
     }
 
     /// Fails if a manifest cannot be fetched: an outage must not pass for a point that nothing builds on.
-    pub(super) fn refresh(&mut self) -> Result<(), Error> {
-        self.entries = list_sorted(&self.folder)?;
+    pub(super) fn refresh(&mut self) -> Result<()> {
+        self.entries = self.folder.list()?;
         for _ in 0..REFRESH_ATTEMPTS_MAX {
             self.load_points()?;
             if self.unreadable.is_empty() {
                 return Ok(());
             }
-            let entries = list_sorted(&self.folder)?;
+            let entries = self.folder.list()?;
             if entries == self.entries {
                 return Ok(());
             }
@@ -158,7 +157,7 @@ impl PointCatalog {
     }
 
     /// Opens exactly this generation. The outer error is the store's, and the inner one the folder's.
-    pub(super) fn open_generation(&self, name: PointName) -> Result<Result<StoredBackup, String>, Error> {
+    pub(super) fn open_generation(&self, name: PointName) -> Result<Result<StoredBackup, String>> {
         self.parse_generation(name, self.path_of(name).join(MANIFEST).read_plain_file())
     }
 
@@ -166,7 +165,7 @@ impl PointCatalog {
         &self,
         name: PointName,
         manifest: io::Result<Bytes>,
-    ) -> Result<Result<StoredBackup, String>, Error> {
+    ) -> Result<Result<StoredBackup, String>> {
         let path = self.path_of(name).join(MANIFEST);
         match manifest {
             Ok(text) => {
@@ -182,26 +181,21 @@ impl PointCatalog {
         &mut self,
         name: PointName,
         observer: &dyn Observer,
-    ) -> Result<bool, Error> {
+    ) -> Result<bool> {
         let Some(damage) = self.find_damage(name).await? else { return Ok(true) };
         self.refresh()?;
         // Otherwise another compactor has replaced or removed it meanwhile.
         if self.find_point(name.key).is_some_and(|point| point.name == name) {
             observer
                 .warn(&format!("a restore point is damaged, and no new point will build on it: {damage}"));
-            let marker = self.folder.join(name.damage_marker());
-            marker.write_plain_file(MARKER_TEXT).map_err(|error| marker.io_failure("write", error))?;
+            self.path_of(name).marker(DAMAGED).write_plain_file(MARKER_TEXT)?;
             self.refresh()?;
         }
         Ok(false)
     }
 
     /// Verifies the point `key` and its ancestors, and returns whether it can be restored.
-    pub(super) async fn verify_chain(
-        &mut self,
-        key: PointKey,
-        observer: &dyn Observer,
-    ) -> Result<bool, Error> {
+    pub(super) async fn verify_chain(&mut self, key: PointKey, observer: &dyn Observer) -> Result<bool> {
         let mut verified = HashSet::new();
         // Another generation may take the place of one that fails.
         while self.find_point(key).is_some_and(CatalogPoint::is_intact) {
@@ -212,7 +206,7 @@ impl PointCatalog {
         Ok(false)
     }
 
-    async fn find_damage(&self, name: PointName) -> Result<Option<String>, Error> {
+    async fn find_damage(&self, name: PointName) -> Result<Option<String>> {
         let backup = match self.open_generation(name)? {
             Ok(backup) => backup,
             Err(damage) => return Ok(Some(damage)),
@@ -224,7 +218,7 @@ impl PointCatalog {
         }
     }
 
-    fn load_points(&mut self) -> Result<(), Error> {
+    fn load_points(&mut self) -> Result<()> {
         let generations = group_generations(&self.entries);
         self.summaries.retain(|name, _| generations.get(&name.key).is_some_and(|names| names.contains(name)));
         self.unreadable.clear();
@@ -249,14 +243,13 @@ impl PointCatalog {
         Ok(())
     }
 
-    fn load_summaries(&mut self, names: &[PointName]) -> Result<(), Error> {
+    fn load_summaries(&mut self, names: &[PointName]) -> Result<()> {
         let paths = Vec::from_iter(names.iter().map(|name| self.path_of(*name).join(MANIFEST)));
-        let manifests =
-            self.folder.read_plain_files(&paths).map_err(|error| self.folder.io_failure("read", error))?;
+        let manifests = self.folder.read_plain_files(&paths).map_err(self.folder.cannot("read"))?;
         names.iter().zip(manifests).try_for_each(|(name, manifest)| self.add_summary(*name, manifest))
     }
 
-    fn add_summary(&mut self, name: PointName, manifest: io::Result<Bytes>) -> Result<(), Error> {
+    fn add_summary(&mut self, name: PointName, manifest: io::Result<Bytes>) -> Result<()> {
         let summary = self.parse_generation(name, manifest)?.and_then(|backup| {
             PointSummary::from_manifest(&backup.manifest)
                 .ok_or_else(|| format!("{name} is not a restore point"))
@@ -297,10 +290,4 @@ pub(super) fn chain_indexes(points: &[CatalogPoint], index: usize) -> impl Itera
 
 pub(super) fn index_of(points: &[CatalogPoint], key: PointKey) -> Option<usize> {
     points.binary_search_by_key(&key, |point| point.name.key).ok()
-}
-
-pub(super) fn list_sorted(folder: &BackupPath) -> Result<Vec<String>, Error> {
-    let mut entries = folder.entry_names().map_err(|error| folder.io_failure("list", error))?;
-    entries.sort_unstable();
-    Ok(entries)
 }

@@ -8,11 +8,12 @@ use super::catalog::{CatalogPoint, PointCatalog};
 use super::compaction_plan::{PointRewrite, PruningPlan, plan_pruning, plan_shortening};
 use super::rewrite::rewrite_point;
 use crate::backup::node_disk::NodeDisk;
-use crate::error::Error;
+use crate::error::Result;
 use crate::format::draft::{draft_target, lock_abandoned_draft};
 use crate::observer::Observer;
 use crate::random_id::random_u64;
-use crate::retention::removal::{REMOVED, ignore_absence, remove_if};
+use crate::retention::removal::{REMOVED, remove_if};
+use crate::store::path::ignore_absence;
 use crate::store::point_name::{DAMAGED, PointKey, PointName};
 use shardctrler::BackupRetention;
 use std::collections::HashMap;
@@ -48,7 +49,7 @@ struct RewriteBackoff {
 
 /// See the module.
 pub(super) struct PointCompaction {
-    catalog: PointCatalog,
+    pub(super) catalog: PointCatalog,
     rule: BackupRetention,
     observer: Arc<dyn Observer>,
     passes: u64,
@@ -75,12 +76,8 @@ impl PointCompaction {
         }
     }
 
-    pub(super) fn catalog_mut(&mut self) -> &mut PointCatalog {
-        &mut self.catalog
-    }
-
     /// Asks `may_prune` before each removal of a point, since a pause may begin during a long merge.
-    pub(super) async fn run_pass(&mut self, may_prune: &dyn Fn() -> bool) -> Result<(), Error> {
+    pub(super) async fn run_pass(&mut self, may_prune: &dyn Fn() -> bool) -> Result<()> {
         self.passes += 1;
         self.catalog.refresh()?;
         self.backoffs.retain(|base, _| base.is_none_or(|key| self.catalog.find_point(key).is_some()));
@@ -101,7 +98,7 @@ impl PointCompaction {
         rebased.and(shortened).and(cleaned)
     }
 
-    async fn scrub_latest_chain(&mut self) -> Result<(), Error> {
+    async fn scrub_latest_chain(&mut self) -> Result<()> {
         let Some(latest) = self.catalog.points.last().filter(|point| point.is_intact()) else {
             return Ok(());
         };
@@ -121,7 +118,7 @@ impl PointCompaction {
 
     /// Verifies the next point that the latest does not build on. It goes back in time, or it would only follow the new points. A new
     /// recorder begins at any, so that one which runs only briefly does not always read the same.
-    async fn scrub_older_point(&mut self) -> Result<(), Error> {
+    async fn scrub_older_point(&mut self) -> Result<()> {
         let is_older = |point: &&CatalogPoint| point.is_intact() && !self.scrub_due.contains_key(&point.name);
         let older = Vec::from_iter(self.catalog.points.iter().filter(is_older));
         let next = match self.old_scrub {
@@ -139,7 +136,7 @@ impl PointCompaction {
     }
 
     /// Goes on after a failure: a disk that is too small for a new full point needs thinning all the more.
-    async fn rewrite_points(&mut self, rewrites: &[PointRewrite]) -> Result<(), Error> {
+    async fn rewrite_points(&mut self, rewrites: &[PointRewrite]) -> Result<()> {
         let mut outcome = Ok(());
         for rewrite in rewrites {
             // Another compactor may have done it, or made the point full.
@@ -155,7 +152,7 @@ impl PointCompaction {
         self.backoffs.get(&rewrite.base).is_none_or(|backoff| backoff.due_pass <= self.passes)
     }
 
-    async fn try_rewrite(&mut self, rewrite: PointRewrite) -> Result<(), Error> {
+    async fn try_rewrite(&mut self, rewrite: PointRewrite) -> Result<()> {
         let folder = self.catalog.folder.clone();
         let work = Box::pin(rewrite_point(&mut self.catalog, rewrite, &*self.observer));
         let outcome = self.node_disk.run_while_spare_room(&folder, work).await;
@@ -168,7 +165,7 @@ impl PointCompaction {
         outcome
     }
 
-    async fn shorten_chains(&mut self) -> Result<(), Error> {
+    async fn shorten_chains(&mut self) -> Result<()> {
         // Bounded, so that new points cannot keep the pass from its removals.
         for _ in 0..self.catalog.points.len() {
             let Some(rewrite) =
@@ -181,7 +178,7 @@ impl PointCompaction {
         Ok(())
     }
 
-    async fn remove_superseded(&mut self) -> Result<(), Error> {
+    async fn remove_superseded(&mut self) -> Result<()> {
         let rewritten =
             self.catalog.points.iter().filter(|point| point.is_intact() && !point.superseded.is_empty());
         for CatalogPoint { name, superseded, .. } in Vec::from_iter(rewritten.cloned()) {
@@ -200,7 +197,7 @@ impl PointCompaction {
         Ok(())
     }
 
-    fn are_all_in_use(&self, names: &[PointName]) -> Result<bool, Error> {
+    fn are_all_in_use(&self, names: &[PointName]) -> Result<bool> {
         let mut is_any_free = false;
         for name in names {
             match self.catalog.open_generation(*name)? {
@@ -211,7 +208,7 @@ impl PointCompaction {
         Ok(!is_any_free)
     }
 
-    async fn remove_points(&mut self, may_prune: &dyn Fn() -> bool) -> Result<(), Error> {
+    async fn remove_points(&mut self, may_prune: &dyn Fn() -> bool) -> Result<()> {
         // Plans again, because the rewrites may have found damage in points that were to stay.
         self.catalog.refresh()?;
         let may_go = |catalog: &PointCatalog, point: &CatalogPoint| {
@@ -242,7 +239,7 @@ impl PointCompaction {
         &mut self,
         name: PointName,
         may_go: &dyn Fn(&PointCatalog, &CatalogPoint) -> bool,
-    ) -> Result<(), Error> {
+    ) -> Result<()> {
         yield_now().await;
         let catalog = &mut self.catalog;
         let is_gone = match catalog.open_generation(name)? {
@@ -259,21 +256,18 @@ impl PointCompaction {
     }
 
     /// Removes what killed processes were writing or removing, and the markers of folders that are gone.
-    pub(super) fn remove_leftovers(&self) -> Result<(), Error> {
-        self.try_remove_leftovers().map_err(|error| self.catalog.folder.io_failure("clean up", error))
-    }
-
-    fn try_remove_leftovers(&self) -> io::Result<()> {
+    pub(super) fn remove_leftovers(&self) -> Result<()> {
         let PointCatalog { folder, entries, unreadable, .. } = &self.catalog;
+        let failure = |error| folder.io_failure("clean up", error);
         for remote in unreadable.iter().filter_map(|(name, _)| self.catalog.path_of(*name).s3_folder()) {
-            remote.remove_if_abandoned()?;
+            remote.remove_if_abandoned().map_err(failure)?;
         }
         for entry in entries.iter().filter(|entry| entry.starts_with('.')) {
             let marked = PointName::parse_hidden(entry, DAMAGED);
             if marked.is_some_and(|name| !self.catalog.has_entry(&name.to_string())) {
-                ignore_absence(folder.join(entry).remove_plain_file())?;
+                folder.join(entry).remove_plain_file()?;
             } else if !folder.is_remote() {
-                ignore_absence(remove_local_leftover(&folder.address, entry))?;
+                ignore_absence(remove_local_leftover(&folder.address, entry)).map_err(failure)?;
             }
         }
         Ok(())

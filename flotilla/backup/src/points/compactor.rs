@@ -5,7 +5,7 @@ use super::compaction_plan::CHAIN_TARGET;
 use super::folder::PointFolder;
 use crate::backup::node_disk::NodeDisk;
 use crate::backup::pacing::give_way_to_clients;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::observer::Observer;
 use crate::store::path::BackupPath;
 use client::Client;
@@ -35,7 +35,7 @@ pub(crate) struct BackgroundCompactor {
 
 impl BackgroundCompactor {
     /// Starts the thread, which waits for [`wake`](Self::wake).
-    pub(crate) fn start(folder: &PointFolder, node_disk: NodeDisk) -> Result<Self, Error> {
+    pub(crate) fn start(folder: &PointFolder, node_disk: NodeDisk) -> Result<Self> {
         let (mut compaction, observer) = (folder.new_compaction(), folder.observer.clone());
         compaction.node_disk = node_disk;
         // After so many points, the recorder would have to shorten its chain itself.
@@ -96,7 +96,7 @@ async fn run_passes(
 ) {
     while requests.changed().await.is_ok() {
         // A bucket's client gives up for good after an outage.
-        let folder = &mut compaction.catalog_mut().folder;
+        let folder = &mut compaction.catalog.folder;
         *folder = folder.reconnected();
         in_use.send_replace(folder.clone());
         // A cancellation that has aborted only the previous client takes effect here.

@@ -6,11 +6,10 @@ use super::catalog::{PointCatalog, index_of};
 use super::compaction::PointCompaction;
 use super::compaction_plan::{CHAIN_TARGET, choose_merge};
 use super::rewrite::rewrite_point;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::draft::PartialBackupGuard;
 use crate::format::manifest::{BackupManifest, BaseBackupRef, PointPosition, StoredBackup};
 use crate::observer::{Observer, Stage, report_liveness};
-use crate::retention::create_folders_durably;
 use crate::retention::rollback::check_not_rolled_back;
 use crate::store::path::BackupPath;
 use crate::store::point_name::PointName;
@@ -51,19 +50,16 @@ impl PointFolder {
         rule: Option<BackupRetention>,
         interval: Duration,
         observer: Arc<dyn Observer>,
-    ) -> Result<Self, Error> {
-        if !path.is_remote() {
-            create_folders_durably(&path.address).map_err(|error| path.io_failure("create", error))?;
-        }
+    ) -> Result<Self> {
+        path.create_folder()?;
         let catalog = PointCatalog::read(path)?;
         let mut folder = Self { catalog, rule: rule.clone().unwrap_or_default(), interval, observer };
         if let Some(latest) = latest_intact_manifest(&folder.catalog)? {
             if latest.manifest.is_of_other_cluster(cluster_id) {
-                let why = format!(
+                return Err(Error::Invalid(format!(
                     "{} holds the restore points of another cluster: use another folder",
                     path.display()
-                );
-                return Err(Error::Invalid(why));
+                )));
             }
             // New points then share its salt, so a chain costs one key derivation.
             latest.folder_with_key().map_err(|why| {
@@ -79,7 +75,7 @@ impl PointFolder {
     }
 
     /// The latest point and its ancestors, verified and locked; `None` if the next point must be full.
-    pub(crate) async fn latest_chain(&mut self) -> Result<Option<Vec<StoredBackup>>, Error> {
+    pub(crate) async fn latest_chain(&mut self) -> Result<Option<Vec<StoredBackup>>> {
         self.catalog.refresh()?;
         let Some(latest) = self.catalog.points.last().map(|point| point.name) else { return Ok(None) };
         self.catalog.verify_chain(latest.key, &*self.observer).await?;
@@ -90,18 +86,18 @@ impl PointFolder {
             ));
             return Ok(None);
         }
-        StoredBackup::open_backup(self.catalog.path_of(point.name))?.lock_with_ancestors().map(Some)
+        StoredBackup::open_chain(self.catalog.path_of(point.name)).map(Some)
     }
 
     /// Lists the folder, and returns whether a point can still build on the one with this `id`.
-    pub(crate) fn has_intact_point(&mut self, id: &str) -> Result<bool, Error> {
+    pub(crate) fn has_intact_point(&mut self, id: &str) -> Result<bool> {
         self.catalog.refresh()?;
         Ok(self.catalog.points.iter().any(|point| point.summary.id == id && point.is_intact()))
     }
 
     /// Fails if the latest point has writes that `snapshot` lacks, and pins it. It looks only at the points that were listed last,
     /// which must have been before the snapshot began.
-    pub(crate) fn check_not_rolled_back(&self, snapshot: &BackupManifest) -> Result<(), Error> {
+    pub(crate) fn check_not_rolled_back(&self, snapshot: &BackupManifest) -> Result<()> {
         check_not_rolled_back(snapshot, latest_intact_manifest(&self.catalog)?.iter())
     }
 
@@ -110,7 +106,7 @@ impl PointFolder {
         &mut self,
         taken_ms: u64,
         base_id: Option<&str>,
-    ) -> Result<Option<NewPoint>, Error> {
+    ) -> Result<Option<NewPoint>> {
         self.catalog.refresh()?;
         let mut base_lock = None;
         if let Some(id) = base_id {
@@ -129,7 +125,7 @@ impl PointFolder {
     }
 
     /// Locks the point `id`, once its chain has room for another link. Its ancestors stay as long as it does.
-    async fn lock_base(&mut self, id: &str) -> Result<Option<StoredBackup>, Error> {
+    async fn lock_base(&mut self, id: &str) -> Result<Option<StoredBackup>> {
         let found = self.catalog.points.iter().rfind(|point| point.summary.id == id);
         let Some(key) = found.map(|point| point.name.key) else { return Ok(None) };
         for _ in 0..POINT_CHAIN_MAX {
@@ -178,15 +174,15 @@ impl PointFolder {
 }
 
 /// The retention rule of the latest point in the folder at `path`; `None` if there is no such point, or its rule is invalid.
-pub fn read_folder_retention(path: &BackupPath) -> Result<Option<BackupRetention>, Error> {
-    if path.entry_names().is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound) {
+pub fn read_folder_retention(path: &BackupPath) -> Result<Option<BackupRetention>> {
+    if path.list_if_present()?.is_empty() {
         return Ok(None);
     }
     let latest = latest_intact_manifest(&PointCatalog::read(path)?)?;
     Ok(latest.and_then(|latest| latest.manifest.retention.as_ref()?.parse().ok()))
 }
 
-fn latest_intact_manifest(catalog: &PointCatalog) -> Result<Option<StoredBackup>, Error> {
+fn latest_intact_manifest(catalog: &PointCatalog) -> Result<Option<StoredBackup>> {
     for point in catalog.points.iter().rev() {
         if let Some(backup) =
             catalog.open_generation(point.name)?.ok().filter(StoredBackup::has_intact_manifest)

@@ -3,9 +3,9 @@
 //! A search covers a folder and the subfolders that schedules have named after their clusters. It never takes another point in
 //! place of a broken one, because that would lose writes which the operator expects back.
 
-use super::catalog::{CatalogPoint, PointCatalog, PointSummary, list_sorted};
+use super::catalog::{CatalogPoint, PointCatalog, PointSummary};
 use super::time::PointTime;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::manifest::StoredBackup;
 use crate::listing::with_cluster_folders;
 use crate::observer::Observer;
@@ -82,7 +82,7 @@ struct BackupCandidate {
 type CandidateSeries = Vec<BackupCandidate>;
 
 /// The points in `folder` and its clusters' subfolders, each cluster's oldest first. That needs no passphrase.
-pub fn list_points(folder: &BackupPath, observer: &dyn Observer) -> Result<Vec<ListedPoint>, Error> {
+pub fn list_points(folder: &BackupPath, observer: &dyn Observer) -> Result<Vec<ListedPoint>> {
     let mut listed = Vec::new();
     for folder in with_cluster_folders(folder)? {
         let catalog = PointCatalog::read(&folder)?;
@@ -113,7 +113,7 @@ pub fn find_backup_at(
     time: PointTime,
     cluster_id: Option<&str>,
     observer: &dyn Observer,
-) -> Result<FoundBackup, Error> {
+) -> Result<FoundBackup> {
     let mut series = list_candidates(folder, observer)?;
     retain_one_cluster(folder, &mut series, cluster_id, observer)?;
     loop {
@@ -146,11 +146,7 @@ pub fn find_backup_at(
 }
 
 /// The point or backup with this `id`: `folder` itself, or one in it.
-pub fn find_backup_by_id(
-    folder: &BackupPath,
-    id: &str,
-    observer: &dyn Observer,
-) -> Result<FoundBackup, Error> {
+pub fn find_backup_by_id(folder: &BackupPath, id: &str, observer: &dyn Observer) -> Result<FoundBackup> {
     if StoredBackup::open_backup(folder).is_ok_and(|backup| backup.manifest.id == id) {
         return into_found(open_usable(folder)?);
     }
@@ -170,7 +166,7 @@ pub fn find_backup_by_id(
 }
 
 /// Opens the backup that an operator has named, who may have forgotten `--at`.
-pub(crate) fn open_named_backup(folder: &BackupPath, observer: &dyn Observer) -> Result<StoredBackup, Error> {
+pub(crate) fn open_named_backup(folder: &BackupPath, observer: &dyn Observer) -> Result<StoredBackup> {
     StoredBackup::open_backup(folder).map_err(|error| match list_candidates(folder, observer) {
         Ok(series) if series.iter().any(|it| !it.is_empty()) => Error::Failed(format!(
             "{error}; it holds restore points or dated backups: choose one with --at TIME or --at latest"
@@ -200,20 +196,20 @@ fn describe_point(catalog: &PointCatalog, point: CatalogPoint) -> ListedPoint {
 }
 
 /// Whether a folder in a bucket is being written or removed. A local one has a hidden name during that time.
-fn is_unfinished(path: &BackupPath) -> Result<bool, Error> {
+fn is_unfinished(path: &BackupPath) -> Result<bool> {
     if !path.is_remote() {
         return Ok(false);
     }
-    let names = list_sorted(path)?;
+    let names = path.list()?;
     let is_locked = names.iter().any(|name| S3Folder::is_lock_name(name));
     Ok(names.is_empty() || (is_locked && names.iter().all(|name| name != MANIFEST)))
 }
 
 /// Whether `path` is a point that has no finished generation.
-fn is_unfinished_point(path: &BackupPath) -> Result<bool, Error> {
+fn is_unfinished_point(path: &BackupPath) -> Result<bool> {
     let Some(name) = path.point_name() else { return Ok(false) };
     let folder = path.parent();
-    for generation in group_generations(&list_sorted(&folder)?).remove(&name.key).unwrap_or_default() {
+    for generation in group_generations(&folder.list()?).remove(&name.key).unwrap_or_default() {
         if !is_unfinished(&folder.join(generation.to_string()))? {
             return Ok(false);
         }
@@ -231,7 +227,7 @@ fn explain_empty_folder(folder: &BackupPath) -> Error {
     }
 }
 
-fn list_candidates(folder: &BackupPath, observer: &dyn Observer) -> Result<Vec<CandidateSeries>, Error> {
+fn list_candidates(folder: &BackupPath, observer: &dyn Observer) -> Result<Vec<CandidateSeries>> {
     let mut series = Vec::new();
     for folder in with_cluster_folders(folder)? {
         let dated = DatedBackupsFolder::new(&folder, None, observer).list_in_order()?;
@@ -250,8 +246,8 @@ fn list_candidates(folder: &BackupPath, observer: &dyn Observer) -> Result<Vec<C
 }
 
 /// Goes by the names, and reads one manifest for the cluster's id.
-fn list_point_candidates(folder: &BackupPath) -> Result<CandidateSeries, Error> {
-    let names = Vec::from_iter(group_generations(&list_sorted(folder)?).into_values().map(|names| names[0]));
+fn list_point_candidates(folder: &BackupPath) -> Result<CandidateSeries> {
+    let names = Vec::from_iter(group_generations(&folder.list()?).into_values().map(|names| names[0]));
     let path_of = |name: &PointName| folder.join(name.to_string());
     let latest = names.iter().rev().find_map(|name| StoredBackup::open_backup(path_of(name)).ok());
     let cluster_id = latest.and_then(|backup| backup.manifest.cluster_id);
@@ -270,7 +266,7 @@ fn retain_one_cluster(
     series: &mut [CandidateSeries],
     preferred: Option<&str>,
     observer: &dyn Observer,
-) -> Result<(), Error> {
+) -> Result<()> {
     let ids = series.iter().flatten().filter_map(|it| it.cluster_id.clone()).collect_set();
     if let Some(id) = preferred.filter(|id| ids.contains(*id)) {
         for candidates in series {
@@ -289,7 +285,7 @@ fn retain_one_cluster(
 }
 
 /// `by_time` is not empty.
-fn choose_by_time<'a>(by_time: &[&'a BackupCandidate], at_ms: u64) -> Result<&'a BackupCandidate, Error> {
+fn choose_by_time<'a>(by_time: &[&'a BackupCandidate], at_ms: u64) -> Result<&'a BackupCandidate> {
     let (first, last) = (by_time[0], by_time[by_time.len() - 1]);
     let at = format_utc(at_ms, "%Y-%m-%dT%H:%M:%S%.fZ")?;
     // This machine's clock may be behind the nodes'.
@@ -307,8 +303,8 @@ fn choose_by_time<'a>(by_time: &[&'a BackupCandidate], at_ms: u64) -> Result<&'a
 }
 
 /// Opens a backup whose chain has all its files, and no known damage.
-fn open_usable(path: &BackupPath) -> Result<StoredBackup, Error> {
-    let entries = list_sorted(&path.parent())?;
+fn open_usable(path: &BackupPath) -> Result<StoredBackup> {
+    let entries = path.parent().list()?;
     let mut chain = StoredBackup::open_backup(path)?.map_chain(&|link| {
         let marker = link.folder.point_name().map(PointName::damage_marker);
         let why = match marker.filter(|marker| entries.contains(marker)) {
@@ -324,7 +320,7 @@ fn open_usable(path: &BackupPath) -> Result<StoredBackup, Error> {
     Ok(chain.swap_remove(0))
 }
 
-fn into_found(backup: StoredBackup) -> Result<FoundBackup, Error> {
+fn into_found(backup: StoredBackup) -> Result<FoundBackup> {
     backup.folder_with_key()?;
     let StoredBackup { folder, manifest, .. } = backup;
     Ok(FoundBackup { path: folder, id: manifest.id, taken_ms: manifest.taken_ms, taken: manifest.taken })

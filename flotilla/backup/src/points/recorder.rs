@@ -21,7 +21,7 @@ mod writer;
 use super::compactor::BackgroundCompactor;
 use crate::automation::pauses::may_prune_backups;
 use crate::cluster::connector::Context;
-use crate::error::Error;
+use crate::error::Result;
 use attempt::PointRecorder;
 use futures_util::future::LocalBoxFuture;
 use options::{RecordedPoint, RecorderEvent, RecorderOptions};
@@ -54,7 +54,7 @@ pub fn record_points<'a>(
     context: &'a Context,
     options: &'a RecorderOptions,
     mut on_event: impl FnMut(RecorderEvent) + 'a,
-) -> LocalBoxFuture<'a, Result<(), Error>> {
+) -> LocalBoxFuture<'a, Result<()>> {
     Box::pin(async move {
         let mut recorder = PointRecorder::open(context, options).await?;
         let recorded = record_at_intervals(&mut recorder, &mut on_event).await;
@@ -69,7 +69,7 @@ pub fn record_points<'a>(
 async fn record_at_intervals(
     recorder: &mut PointRecorder<'_>,
     on_event: &mut dyn FnMut(RecorderEvent),
-) -> Result<Option<BackgroundCompactor>, Error> {
+) -> Result<Option<BackgroundCompactor>> {
     let (context, options) = (recorder.context, recorder.options);
     let (mut compactor, mut count, mut delay) = (None::<BackgroundCompactor>, 0_u64, Duration::ZERO);
     let (mut retry_delay, mut failing_since) = (FIRST_RETRY_DELAY, None::<Instant>);
@@ -87,7 +87,9 @@ async fn record_at_intervals(
         match attempt {
             Ok(Ok(point)) => {
                 let (duration, ended_at) = (point.duration, Instant::now());
-                if point.manifest.lacks_signing_key() && !std::mem::replace(&mut has_warned_of_key, true) {
+                if point.backup.manifest.lacks_signing_key()
+                    && !std::mem::replace(&mut has_warned_of_key, true)
+                {
                     context.observer.warn(options::NO_RECOVERY_KEY_WARNING);
                 }
                 on_event(RecorderEvent::Recorded(Box::new(point)));
@@ -130,7 +132,7 @@ async fn record_at_intervals(
 async fn attempt_point(
     recorder: &mut PointRecorder<'_>,
     throttle: &mut FailedCopyThrottle,
-) -> Result<Result<RecordedPoint, Error>, Error> {
+) -> Result<Result<RecordedPoint>> {
     if let Some(refusal) = throttle.refusal() {
         return Ok(Err(refusal));
     }

@@ -5,13 +5,13 @@
 
 use super::catalog::PointCatalog;
 use super::compaction_plan::PointRewrite;
-use crate::error::Error;
+use crate::error::Result;
 use crate::format::draft::PartialBackupGuard;
 use crate::format::inventory::BackupInventory;
 use crate::format::manifest::{BackupFileContents, BackupManifest, StoredBackup, merge_chain};
 use crate::format::merge::{PeekableEntries, SortedEntrySource};
 use crate::format::packs::{PackReader, PackWriter};
-use crate::format::parts::{BackupPartReader, BackupPartWriter, PartChecksum, corruption_error};
+use crate::format::parts::{BackupPartReader, BackupPartWriter, PartChecksum, corruption_error, file_names};
 use crate::format::stored_files::StoredFiles;
 use crate::observer::Observer;
 use crate::store::path::BackupPath;
@@ -38,7 +38,7 @@ pub(super) async fn rewrite_point(
     catalog: &mut PointCatalog,
     rewrite: PointRewrite,
     observer: &dyn Observer,
-) -> Result<(), Error> {
+) -> Result<()> {
     let Some((name, chain)) = lock_intact_chain(catalog, rewrite.point, observer).await? else {
         return Ok(());
     };
@@ -67,40 +67,34 @@ async fn lock_intact_chain(
     catalog: &mut PointCatalog,
     key: PointKey,
     observer: &dyn Observer,
-) -> Result<Option<(PointName, Vec<StoredBackup>)>, Error> {
+) -> Result<Option<(PointName, Vec<StoredBackup>)>> {
     let Some(name) = catalog.find_point(key).filter(|it| it.is_intact()).map(|it| it.name) else {
         return Ok(None);
     };
-    match StoredBackup::open_backup(catalog.path_of(name)).and_then(StoredBackup::lock_with_ancestors) {
+    match StoredBackup::open_chain(catalog.path_of(name)) {
         Ok(chain) => Ok(Some((name, chain))),
-        Err(error) => {
-            if catalog.verify_chain(key, observer).await? {
-                Err(error)
-            } else {
-                Ok(None)
-            }
-        }
+        Err(error) if catalog.verify_chain(key, observer).await? => Err(error),
+        Err(_) => Ok(None),
     }
 }
 
 impl RewriteInput<'_> {
-    async fn write_generation(&self, path: BackupPath, observer: &dyn Observer) -> Result<(), Error> {
+    async fn write_generation(&self, path: BackupPath, observer: &dyn Observer) -> Result<()> {
         let draft = PartialBackupGuard::new(path)?;
         let parts = self.write_entries(draft.folder()).await?;
         let packs = self.write_chunks(draft.folder(), observer).await?;
-        let names = |files: &[PartChecksum]| Vec::from_iter(files.iter().map(|file| file.name.clone()));
         let old = &self.chain[0].manifest;
         let manifest = BackupManifest {
             since: self.base.map(StoredBackup::sibling_reference),
-            parts: names(&parts),
-            files: old.file_bytes().map(|bytes| BackupFileContents { bytes, packs: names(&packs) }),
+            parts: file_names(&parts),
+            files: old.file_bytes().map(|bytes| BackupFileContents { bytes, packs: file_names(&packs) }),
             encryption: None,
             ..old.clone()
         };
         draft.commit_backup(&manifest, [parts, packs].concat())
     }
 
-    async fn write_entries(&self, folder: &BackupPath) -> Result<Vec<PartChecksum>, Error> {
+    async fn write_entries(&self, folder: &BackupPath) -> Result<Vec<PartChecksum>> {
         let spaces = space_ids(self.chain);
         let compared_spaces = space_ids(self.compared);
         let mut entries = merge_chain(self.merged)?;
@@ -128,11 +122,7 @@ impl RewriteInput<'_> {
     }
 
     /// Copies those chunks of the merged links that the point still owns.
-    async fn write_chunks(
-        &self,
-        folder: &BackupPath,
-        observer: &dyn Observer,
-    ) -> Result<Vec<PartChecksum>, Error> {
+    async fn write_chunks(&self, folder: &BackupPath, observer: &dyn Observer) -> Result<Vec<PartChecksum>> {
         let has_packs = self.merged.iter().any(|link| link.manifest.pack_names().next().is_some());
         if !has_packs || !self.chain[0].manifest.needs_packs() {
             return Ok(Vec::new());
@@ -140,21 +130,23 @@ impl RewriteInput<'_> {
         // A chunk arrives together with a change of its owner, unless the base had lost it.
         let is_base_whole = self.base.is_none_or(|base| base.manifest.damage.is_none());
         let inventory =
-            read_inventory(if is_base_whole { self.merged } else { self.chain }, observer).await?;
+            BackupInventory::of_chain(if is_base_whole { self.merged } else { self.chain }, observer).await?;
         let mut blobs = inventory.recorded;
         blobs.extend(inventory.blobs);
         if is_base_whole && !self.compared.is_empty() {
-            let in_base = read_inventory(self.compared, observer).await?.blobs;
+            let in_base = BackupInventory::of_chain(self.compared, observer).await?.blobs;
             blobs.retain(|blob, _| !in_base.contains_key(blob));
         }
         let files = StoredFiles::new(blobs, self.merged);
         let (mut chunks, mut packs, mut headers) = (files.chunks(), PackWriter::new(folder), Sha256::new());
-        while let Some(header) = chunks.next_header()? {
-            packs.append_chunk(header.blob, header.number, &chunks.read_data(&header)?)?;
-            header.add_to_digest(&mut headers);
+        while let batch @ [_, ..] = &chunks.next_batch()?[..] {
+            for (header, data) in batch {
+                packs.append_chunk(header.blob, header.number, data)?;
+                header.add_to_digest(&mut headers);
+            }
             yield_now().await;
         }
-        let packs = packs.finish_packs()?;
+        let packs = packs.finish_files()?;
         check_read_back(folder, headers, digest_packs(folder, &packs).await?)?;
         Ok(packs)
     }
@@ -167,14 +159,14 @@ struct VerifiedPartWriter {
 }
 
 impl VerifiedPartWriter {
-    fn append_entry(&mut self, entry: &BackupEntryOrTombstone<KeyOrSequenceValue>) -> Result<(), Error> {
+    fn append_entry(&mut self, entry: &BackupEntryOrTombstone<KeyOrSequenceValue>) -> Result<()> {
         self.digest.update(proto::encode(entry));
         self.parts.append_entry(entry)
     }
 
-    async fn finish_and_verify(self, folder: &BackupPath) -> Result<Vec<PartChecksum>, Error> {
-        let parts = self.parts.finish_parts()?;
-        let mut entries = BackupPartReader::new(parts.iter().map(|part| folder.join(&part.name)).collect());
+    async fn finish_and_verify(self, folder: &BackupPath) -> Result<Vec<PartChecksum>> {
+        let parts = self.parts.finish_files()?;
+        let mut entries = BackupPartReader::new(folder, &file_names(&parts));
         let mut digest = Sha256::new();
         while let Some(entry) = entries.next()? {
             digest.update(proto::encode(&entry));
@@ -186,7 +178,7 @@ impl VerifiedPartWriter {
 }
 
 /// The digest of the packs' headers, against which their chunks are verified.
-async fn digest_packs(folder: &BackupPath, packs: &[PartChecksum]) -> Result<Sha256, Error> {
+async fn digest_packs(folder: &BackupPath, packs: &[PartChecksum]) -> Result<Sha256> {
     let mut digest = Sha256::new();
     for pack in packs {
         let mut pack = PackReader::open(folder.join(&pack.name))?;
@@ -199,15 +191,11 @@ async fn digest_packs(folder: &BackupPath, packs: &[PartChecksum]) -> Result<Sha
     Ok(digest)
 }
 
-fn check_read_back(folder: &BackupPath, written: Sha256, read: Sha256) -> Result<(), Error> {
+fn check_read_back(folder: &BackupPath, written: Sha256, read: Sha256) -> Result<()> {
     match written.finalize() == read.finalize() {
         true => Ok(()),
         false => Err(corruption_error(folder, "it is not what was written")),
     }
-}
-
-async fn read_inventory(links: &[StoredBackup], observer: &dyn Observer) -> Result<BackupInventory, Error> {
-    BackupInventory::read(&links[0].manifest.spaces, merge_chain(links)?, observer, |_, _, _| ()).await
 }
 
 fn space_ids(chain: &[StoredBackup]) -> HashSet<u32> {

@@ -18,7 +18,7 @@ use crate::format::packs::PackReader;
 use crate::observer::Silent;
 use crate::retention::DatedBackupsFolder;
 use crate::retention::removal::delete_backup;
-use crate::retention::rollback::pin_name;
+use crate::retention::rollback::PINNED;
 use crate::store::path::BackupPath;
 use crate::store::point_name::PointName;
 use futures_util::FutureExt;
@@ -78,7 +78,7 @@ async fn points_survive_interleaved_and_interrupted_compactions() {
         recorder.assert_points_unchanged().await;
         let points = recorder.list();
         assert!(points.len() < 64 && points.iter().all(|point| point.chain_length <= CHAIN_TARGET));
-        assert_eq!((points.last().unwrap().number, path.entry_names().unwrap().len()), (98, points.len()));
+        assert_eq!((points.last().unwrap().number, path.list().unwrap().len()), (98, points.len()));
     }
 }
 
@@ -135,7 +135,7 @@ async fn protected_points_stay() {
     recorder.template.missing_trees = vec!["etcd".into()];
     recorder.record(4).await;
     let open = |index: usize| StoredBackup::open_backup(&recorder.list()[index].folder).unwrap();
-    let (pin, reader) = (recorder.path.join(pin_name(&open(2))), open(3).lock_with_ancestors().unwrap());
+    let (pin, reader) = (open(2).folder.marker(PINNED), open(3).lock_with_ancestors().unwrap());
     pin.write_plain_file("").unwrap();
     recorder.compact(true).await;
     assert_eq!(numbers(&recorder), [1, 2, 3, 4, 6]);
@@ -260,7 +260,7 @@ async fn compaction_leaves_the_node_its_room() {
     };
     for pass in 1..16_u32 {
         assert_eq!(compaction.run_pass(&|| true).await.is_err(), pass.is_power_of_two(), "{pass}");
-        assert_eq!(recorder.path.entry_names().unwrap().len(), 3);
+        assert_eq!(recorder.path.list().unwrap().len(), 3);
     }
     compaction.node_disk.node_free_bytes_min = 0;
     compaction.run_pass(&|| true).await.unwrap();

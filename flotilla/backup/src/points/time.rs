@@ -1,6 +1,6 @@
 //! The times that `--at` takes.
 
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::observer::Observer;
 use crate::store::point_name::{PointName, parse_time_in_name};
 use common::time::{TimeForm, parse_local_time};
@@ -16,7 +16,7 @@ pub enum PointTime {
 
 /// Parses `now` or `latest`, the name of a point or a dated backup, or a [time](common::time). It tells `observer` the zone
 /// that it has assumed.
-pub fn parse_point_time(text: &str, now_ms: u64, observer: &dyn Observer) -> Result<PointTime, Error> {
+pub fn parse_point_time(text: &str, now_ms: u64, observer: &dyn Observer) -> Result<PointTime> {
     let text = text.trim();
     if ["now", "latest"].iter().any(|word| text.eq_ignore_ascii_case(word)) {
         return Ok(PointTime::Latest);

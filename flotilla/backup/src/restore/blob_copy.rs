@@ -85,12 +85,8 @@ impl<'a> BlobCopier<'a> {
             return Err(expired_copy_error());
         }
         let data = self.backup.read_chunk(source, number).await?;
-        chunk_client.restore_chunk(copy.id, number, data).await.map_err(|why| {
-            Error::new(
-                Code::Unavailable,
-                format!("cannot restore chunk {number} of blob {}: {why}", source.id),
-            )
-        })
+        let restored = chunk_client.restore_chunk(copy.id, number, data).await;
+        restored.map_err(|why| Error::new(Code::Unavailable, why.to_string()))
     }
 
     /// The fence makes a transaction span groups, so all copies that are ready share one.

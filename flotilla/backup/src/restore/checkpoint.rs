@@ -4,20 +4,22 @@
 
 use super::selection::LoadScope;
 use super::shortage::retry_while_full;
-use crate::cluster::connector::Context;
+use crate::cluster::connector::{ChangeFence, Context};
 use crate::cluster::space_list::fetch_latest_spaces;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::kinds::find_space_id;
 use crate::random_id::random_u64;
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 use client::{Client, Code, Range, Transaction, TransactionCommitResult, Value, WritePrecondition};
+use futures_util::future::LocalBoxFuture;
 use futures_util::future::try_join_all;
 use key_files::backup_entry::EntrySortKey;
 use kvserver::service::AccessJson;
 use serde::{Deserialize, Serialize};
 pub(super) use service_host::RESTORE_SPACE as SPACE;
 use service_host::{RestoreGap, RestorePlan, RestoreStage, RestoreTarget};
+use service_recipes::missing_space_as_empty;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -93,7 +95,7 @@ pub(super) struct RestoreProgress {
     /// The backup's id, then a space and the options, if any.
     backup: String,
     /// Everything up to here is restored.
-    place: Option<EntrySortKey>,
+    pub(super) place: Option<EntrySortKey>,
 }
 
 /// What the first run has decided. A resumed run finds other data in the cluster, and so could not tell.
@@ -147,10 +149,7 @@ pub(super) struct PutGuard<'a> {
 }
 
 /// `None` if no restore is unfinished.
-pub(super) async fn read_checkpoint(
-    client: &Client,
-    context: &Context,
-) -> Result<Option<StoredRestore>, Error> {
+pub(super) async fn read_checkpoint(client: &Client, context: &Context) -> Result<Option<StoredRestore>> {
     match find_space_id(&fetch_latest_spaces(client, context).await?, SPACE) {
         Some(space_id) => StoredRestore::read(client, space_id).await,
         None => Ok(None),
@@ -162,7 +161,7 @@ pub(super) async fn try_create_checkpoint(
     client: &Client,
     backup: &str,
     intent: &RestoreIntent,
-) -> Result<bool, Error> {
+) -> Result<bool> {
     let note = RestoreProgress { backup: backup.to_owned(), place: None };
     let begun = client.space(SPACE).transaction().when(KEY, WritePrecondition::Absent);
     let begun = begun.put(COMMAND, intent.command.as_bytes());
@@ -194,7 +193,7 @@ impl RestoreOwnershipClaim {
     }
 
     /// Deletes the fences of earlier runs.
-    async fn delete_fences(&self) -> Result<(), Error> {
+    async fn delete_fences(&self) -> Result<()> {
         let keys = &self.client;
         let mut pages = keys.scan(Range { page_records: DELETED_KEYS_MAX, ..Range::prefix(FENCE_PREFIX) });
         while let Some(page) = pages.next_page().await? {
@@ -209,7 +208,7 @@ impl RestoreOwnershipClaim {
     ///
     /// # Errors
     /// If another run took over first.
-    pub(super) async fn take_over_restore(&mut self) -> Result<(), Error> {
+    pub(super) async fn take_over_restore(&mut self) -> Result<()> {
         let number = Bytes::from(format!("{:016x}", random_u64()));
         check_not_superseded(self.fenced_transaction().put(RUN, &number).commit().await)?;
         match self.number.replace(number) {
@@ -220,14 +219,14 @@ impl RestoreOwnershipClaim {
 
     /// Creates a key in the shard of `tag` that exists until another run has taken over. A transaction in that shard's group can
     /// require it without a two-phase commit.
-    pub(super) async fn create_fence(&self, tag: &[u8]) -> Result<Vec<u8>, Error> {
+    pub(super) async fn create_fence(&self, tag: &[u8]) -> Result<Vec<u8>> {
         let number = self.number.as_deref().unwrap_or_default();
         let fence = format!("{FENCE_PREFIX}{{{}}}{}", tag.escape_ascii(), number.escape_ascii());
         self.fenced_put(&fence, b"").await?;
         Ok(fence.into_bytes())
     }
 
-    async fn fenced_put(&self, key: &str, value: &[u8]) -> Result<(), Error> {
+    async fn fenced_put(&self, key: &str, value: &[u8]) -> Result<()> {
         let write = || self.fenced_transaction().put(key, value).commit();
         check_not_superseded(match write().await {
             // A node may have died. The write is idempotent.
@@ -237,24 +236,24 @@ impl RestoreOwnershipClaim {
     }
 
     /// Tells the services that this restore leaves no topic half written.
-    pub(super) async fn mark_as_partial(&self) -> Result<(), Error> {
+    pub(super) async fn mark_as_partial(&self) -> Result<()> {
         self.fenced_put(PARTIAL, b"").await
     }
 
     /// `None` if the count was never saved.
-    pub(super) async fn read_count(&self, counter: RestoreCounter) -> Result<Option<u64>, Error> {
+    pub(super) async fn read_count(&self, counter: RestoreCounter) -> Result<Option<u64>> {
         let count = self.client.get(counter.key()).await?.map(|count| proto::decode(&count.bytes));
-        count.transpose().map_err(|error| unreadable_checkpoint_error(&error))
+        count.transpose().map_err(unreadable_checkpoint_error)
     }
 
     /// # Errors
     /// As [`RestoreProgress::save_checkpoint`].
-    pub(super) async fn save_count(&self, counter: RestoreCounter, count: u64) -> Result<(), Error> {
+    pub(super) async fn save_count(&self, counter: RestoreCounter, count: u64) -> Result<()> {
         self.fenced_put(&counter.key(), &proto::encode(&count)).await
     }
 
     /// Fails if another run has taken over.
-    pub(super) async fn check_ownership(&self) -> Result<(), Error> {
+    pub(super) async fn check_ownership(&self) -> Result<()> {
         check_not_superseded(self.fenced_transaction().get(RUN).commit().await)
     }
 
@@ -265,21 +264,20 @@ impl RestoreOwnershipClaim {
             Ok(()) | Err(_) => error,
         }
     }
+}
 
-    /// Whether no other run has taken over.
-    ///
-    /// # Errors
-    /// Also if the checkpoint's space is gone.
-    pub(super) async fn still_owns_restore(&self) -> Result<bool, Error> {
-        Ok(self.client.get(RUN).await?.map(|number| number.bytes) == self.number)
+impl ChangeFence for RestoreOwnershipClaim {
+    /// It only reads, so that it also works in a cluster that refuses writes.
+    fn check(&self) -> LocalBoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let number = missing_space_as_empty(self.client.get(RUN).await)?.map(|number| number.bytes);
+            if number == self.number { Ok(()) } else { Err(superseded_error()) }
+        })
     }
 }
 
 impl<'a> CountedWriter<'a> {
-    pub(super) async fn resume(
-        run: &'a RestoreOwnershipClaim,
-        counter: RestoreCounter,
-    ) -> Result<Self, Error> {
+    pub(super) async fn resume(run: &'a RestoreOwnershipClaim, counter: RestoreCounter) -> Result<Self> {
         let saved = run.read_count(counter).await?;
         Ok(Self { run, counter, saved, seen: 0, batch: Vec::new(), batch_bytes: 0 })
     }
@@ -288,7 +286,7 @@ impl<'a> CountedWriter<'a> {
     ///
     /// # Errors
     /// As [`RestoreProgress::save_checkpoint`].
-    pub(super) async fn put(&mut self, put: FencedPut<'a>) -> Result<(), Error> {
+    pub(super) async fn put(&mut self, put: FencedPut<'a>) -> Result<()> {
         // A transaction names the key up to three times.
         let size =
             3 * put.key.len() + put.value.len() + put.guard.as_ref().map_or(0, |guard| guard.key.len());
@@ -307,7 +305,7 @@ impl<'a> CountedWriter<'a> {
     ///
     /// # Errors
     /// As [`RestoreProgress::save_checkpoint`].
-    pub(super) async fn flush(&mut self) -> Result<(), Error> {
+    pub(super) async fn flush(&mut self) -> Result<()> {
         if self.batch.is_empty() {
             return Ok(());
         }
@@ -318,7 +316,7 @@ impl<'a> CountedWriter<'a> {
     }
 
     /// Drops the keys that their guards outdate, and returns the conditions that the other guards are unchanged, in order.
-    async fn check_guards(&mut self) -> Result<Vec<WritePrecondition>, Error> {
+    async fn check_guards(&mut self) -> Result<Vec<WritePrecondition>> {
         let reads = self.batch.iter().filter_map(|put| Some((put.space, put.guard.as_ref()?.key.clone())));
         let client = &self.run.client;
         let reads = reads.map(|(space, key)| async move { client.space(space).get(key).await });
@@ -335,7 +333,7 @@ impl<'a> CountedWriter<'a> {
     }
 
     /// Returns false after dropping keys that exist and must stay, or if a guard has changed.
-    async fn try_write(&mut self) -> Result<bool, Error> {
+    async fn try_write(&mut self) -> Result<bool> {
         let guards = self.check_guards().await?;
         let written = match self.transaction(&guards).commit().await {
             // A node may have died. The count keeps the write from happening twice.
@@ -389,7 +387,7 @@ impl<'a> CountedWriter<'a> {
 }
 
 /// Converts the result of a fenced transaction.
-fn check_not_superseded(change: Result<TransactionCommitResult, client::Error>) -> Result<(), Error> {
+fn check_not_superseded(change: Result<TransactionCommitResult, client::Error>) -> Result<()> {
     match change {
         Ok(TransactionCommitResult { held: true, .. }) => Ok(()),
         Ok(_) | Err(client::Error::Rejected { code: Code::UnknownSpace, .. }) => Err(superseded_error()),
@@ -405,21 +403,21 @@ pub(super) fn superseded_error() -> Error {
 
 impl StoredRestore {
     /// Reads the checkpoint's space, which has this id.
-    pub(super) async fn read(client: &Client, space_id: u32) -> Result<Option<Self>, Error> {
+    pub(super) async fn read(client: &Client, space_id: u32) -> Result<Option<Self>> {
         let client = client.space(SPACE);
         // Read first, so that taking over fails if another run intervenes.
         let number = client.get(RUN).await?.map(|number| number.bytes);
         let Some(progress) = client.get(KEY).await? else { return Ok(None) };
         let intent = client.get(INTENT).await?.map(|intent| intent.bytes).unwrap_or_default();
         Ok(Some(Self {
-            progress: proto::decode(&progress.bytes).map_err(|error| unreadable_checkpoint_error(&error))?,
-            intent: serde_json::from_slice(&intent).map_err(|error| unreadable_checkpoint_error(&error))?,
+            progress: proto::decode(&progress.bytes).map_err(unreadable_checkpoint_error)?,
+            intent: serde_json::from_slice(&intent).map_err(unreadable_checkpoint_error)?,
             run: RestoreOwnershipClaim { client, space_id, number },
         }))
     }
 
     /// Rejects resuming with another backup or other options.
-    pub(super) fn check_same_restore(&self, restore_id: &str) -> Result<(), Error> {
+    pub(super) fn check_same_restore(&self, restore_id: &str) -> Result<()> {
         let begun = &self.progress.backup;
         if begun == restore_id {
             return Ok(());
@@ -441,10 +439,6 @@ impl RestoreProgress {
         self.backup.split_once(' ').map_or(self.backup.as_str(), |(id, _)| id)
     }
 
-    pub(super) fn resume_position(&self) -> Option<&EntrySortKey> {
-        self.place.as_ref()
-    }
-
     /// Records progress up to `place`; `None` keeps the previous position.
     ///
     /// # Errors
@@ -454,14 +448,14 @@ impl RestoreProgress {
         run: &RestoreOwnershipClaim,
         place: Option<EntrySortKey>,
         timeout: Duration,
-    ) -> Result<(), Error> {
+    ) -> Result<()> {
         self.place = place.or(self.place.take());
         let encoded = proto::encode(self);
         retry_while_full(timeout, || run.fenced_put(KEY, &encoded)).await
     }
 }
 
-fn unreadable_checkpoint_error(why: &dyn std::fmt::Display) -> Error {
+fn unreadable_checkpoint_error(why: impl std::fmt::Display) -> Error {
     Error::Failed(format!(
         "another release began a restore here: resume it with that release, or abandon it half done with `flotilla space delete \
          {SPACE}`; its note cannot be read: {why}"

@@ -1,11 +1,11 @@
 //! What one load takes from a backup, and the services' plans for it.
 
 use super::checkpoint::PutGuard;
-use super::clock::BackupMoment;
+use super::clock::gap_until_now;
 use super::selection::LoadSelection;
 use crate::automation::rules::RestoredRules;
 use crate::automation::tokens::BackupTokens;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::excerpt::ChainExcerpt;
 use crate::format::inventory::{BackupInventory, incomplete_tree_name};
 use crate::format::manifest::StoredBackup;
@@ -19,7 +19,7 @@ use client::Client;
 use common::btree::CollectBTree;
 use key_files::backup_entry::{BackupEntryOrTombstone, KeyOrSequenceValue};
 use kvserver::service::SpaceJson;
-use proto::Code;
+use service_host::dataset::ViewTime;
 use service_host::{RestoreGap, RestorePlan, RestoreStage, RestoreTarget, SETTINGS_RETENTION, chunks};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -77,7 +77,8 @@ pub(super) struct RestoreContents {
     pub(super) stages: BTreeSet<RestoreStage>,
     /// `None` unless a space that names blobs has keys.
     pub(super) files: Option<StoredFiles>,
-    pub(super) moment: Option<BackupMoment>,
+    /// `None` if the backup's cluster had no clock, and so stored no time by it.
+    pub(super) moment: Option<ViewTime>,
     pub(super) sealed_signing_key: Option<String>,
     pub(super) node_keys: NodeKeyFilter,
     pub(super) rules: RestoredRules,
@@ -98,7 +99,7 @@ impl RestoreContents {
     pub(super) async fn read_sealed_signing_key(
         chain: &[StoredBackup],
         observer: &dyn Observer,
-    ) -> Result<Option<String>, Error> {
+    ) -> Result<Option<String>> {
         let entries = merge_with_read_ahead(chain)?;
         let inventory =
             BackupInventory::read(&chain[0].manifest.spaces, entries, observer, |_, _, _| ()).await?;
@@ -110,7 +111,7 @@ impl RestoreContents {
         chain: &[StoredBackup],
         selection: &LoadSelection,
         observer: Arc<dyn Observer>,
-    ) -> Result<Self, Error> {
+    ) -> Result<Self> {
         let manifest = &chain[0].manifest;
         let (mut plans, node_keys) = (new_restore_plans(), NodeKeyFilter::new());
         let spaces = selection
@@ -154,7 +155,7 @@ impl RestoreContents {
         let entries = InspectedEntries { entries: merge_with_read_ahead(chain)?, inspect: &mut inspect };
         let mut inventory = BackupInventory::read(&manifest.spaces, entries, &*observer, visit).await?;
         drop(progress);
-        let moment = BackupMoment::new(manifest.taken_ms, inventory.clock.as_deref());
+        let moment = inventory.clock.as_deref().map(|clock| manifest.time_by(Some(clock)));
         let (sealed_signing_key, mut files) = (inventory.sealed_signing_key.take(), None);
         if has_files {
             inventory.blobs.retain(|blob, _| selection.is_whole || selected_blobs.contains(blob));
@@ -183,7 +184,7 @@ impl RestoreContents {
     }
 
     /// Leaves out what would repeat data of the cluster. It writes nothing.
-    pub(super) async fn compare_with_cluster(&mut self, client: &Client) -> Result<(), Error> {
+    pub(super) async fn compare_with_cluster(&mut self, client: &Client) -> Result<()> {
         for plan in &mut self.plans {
             let preview = plan.prepare(client).await.map_err(Error::from_error)?;
             preview.warnings.iter().for_each(|warning| self.observer.warn(warning));
@@ -199,21 +200,16 @@ impl RestoreContents {
     }
 
     /// The time since the backup; none if no plan covers a restored space, since reading the cluster's clock starts it.
-    pub(super) async fn gap_until_now(&self, client: &Client) -> Result<RestoreGap, Error> {
+    pub(super) async fn gap_until_now(&self, client: &Client) -> Result<RestoreGap> {
         match self.moment.filter(|_| self.spaces.values().any(|space| !space.plans.is_empty())) {
-            Some(moment) => moment.gap_until_now(client).await,
+            Some(moment) => gap_until_now(moment, client).await,
             None => Ok(RestoreGap::default()),
         }
     }
 
-    pub(super) async fn merge(&self, target: &RestoreTarget) -> Result<(), Error> {
+    pub(super) async fn merge(&self, target: &RestoreTarget) -> Result<()> {
         for plan in &self.plans {
-            plan.merge(target).await.map_err(|error| match error.code {
-                Code::InsufficientStorage => {
-                    Error::Client(client::Error::Rejected { code: error.code, message: error.message })
-                }
-                _ => Error::from_error(error),
-            })?;
+            plan.merge(target).await?;
         }
         Ok(())
     }
@@ -265,7 +261,7 @@ impl RestoredSpace {
 }
 
 /// This pass mostly decompresses. Only the largest backup reads ahead, so that the buffers do not grow with the chain.
-fn merge_with_read_ahead(chain: &[StoredBackup]) -> Result<EntryMerger<BackupPartReader>, Error> {
+fn merge_with_read_ahead(chain: &[StoredBackup]) -> Result<EntryMerger<BackupPartReader>> {
     let mut readers = Vec::from_iter(chain.iter().map(StoredBackup::read_entries));
     if let Some((reader, _)) = readers.iter_mut().zip(chain).max_by_key(|(_, it)| it.manifest.parts.len()) {
         reader.enable_read_ahead();

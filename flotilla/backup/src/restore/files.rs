@@ -5,9 +5,9 @@
 
 use super::checkpoint::{self, CountedWriter, FencedPut, RestoreCounter, RestoreOwnershipClaim};
 use super::puts::CHECKPOINT_INTERVAL;
-use crate::cluster::chunk_client::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, ChunkClient};
+use crate::cluster::chunk_client::ChunkClient;
 use crate::cluster::connector::Context;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::manifest::StoredBackup;
 use crate::format::stored_files::StoredFiles;
 use crate::observer::{Observer, Stage};
@@ -34,7 +34,7 @@ pub(super) async fn wait_for_remains(
     client: &Client,
     files: &StoredFiles,
     observer: &dyn Observer,
-) -> Result<(), Error> {
+) -> Result<()> {
     const REMAINS: &str = "the cluster still has blobs of this backup: the remains of an abandoned restore go within seconds, \
                            and those of deleted data after chunks.grace_ms";
     if !has_record_of_any(client, files).await? {
@@ -52,7 +52,7 @@ pub(super) async fn wait_for_remains(
 }
 
 /// Whether the cluster knows one of the blobs, as committed or as released.
-async fn has_record_of_any(client: &Client, files: &StoredFiles) -> Result<bool, Error> {
+async fn has_record_of_any(client: &Client, files: &StoredFiles) -> Result<bool> {
     let mut scan =
         client.space(chunks::SPACE).with_consistency(Consistency::Linearizable).scan(Range::default());
     let unknown = |error| Error::Failed(format!("it is not known which chunks the cluster has: {error}"));
@@ -69,11 +69,8 @@ async fn has_record_of_any(client: &Client, files: &StoredFiles) -> Result<bool,
 }
 
 /// Compaction gives a point another chain, whose chunks have another order. The count of those written then starts again.
-pub(super) async fn pin_chunk_order(
-    chain: &[StoredBackup],
-    run: &RestoreOwnershipClaim,
-) -> Result<(), Error> {
-    let folders = chain.iter().flat_map(|backup| [backup.manifest.id.clone(), backup.folder_name()]);
+pub(super) async fn pin_chunk_order(chain: &[StoredBackup], run: &RestoreOwnershipClaim) -> Result<()> {
+    let folders = chain.iter().flat_map(|backup| [backup.manifest.id.clone(), backup.folder.file_name()]);
     let digest = Sha256::digest(String::from_iter(folders));
     let order = digest.iter().fold(0, |number: u64, byte| (number << 8) | u64::from(*byte));
     if run.read_count(RestoreCounter::ChunkOrder).await?.is_some_and(|earlier| earlier != order)
@@ -89,7 +86,7 @@ pub(super) async fn restore_blobs(
     files: &StoredFiles,
     (client, context): (&Client, &Context),
     run: &RestoreOwnershipClaim,
-) -> Result<(), Error> {
+) -> Result<()> {
     let restored = run.read_count(RestoreCounter::Chunks).await?;
     if restored == Some(ALL_CHUNKS) {
         return Ok(());
@@ -136,37 +133,23 @@ async fn put_chunks(
     restored: u64,
     run: &RestoreOwnershipClaim,
     observer: &dyn Observer,
-) -> Result<(), Error> {
+) -> Result<()> {
     let (progress, mut stored) = (observer.begin_stage(Stage::RestoreChunks(files.bytes())), files.chunks());
-    let (mut batch, mut bytes, mut count, mut saved) = (Vec::new(), 0, 0, Instant::now());
-    while let Some(header) = stored.next_header()? {
+    for _ in 0..restored {
         consume_budget().await;
-        progress.advance(header.length.into());
-        count += 1;
-        if count <= restored {
-            continue;
-        }
-        let data = stored.read_data(&header)?;
-        bytes += data.len();
-        batch.push(async move {
-            client.restore_chunk(header.blob, header.number, data).await.map_err(|why| {
-                Error::Failed(format!(
-                    "cannot restore chunk {} of blob {}: {why}",
-                    header.number, header.blob
-                ))
-            })
-        });
-        if batch.len() < BATCH_CHUNKS_MAX && bytes < BATCH_BYTES_MAX {
-            continue;
-        }
-        try_join_all(std::mem::take(&mut batch)).await?;
-        bytes = 0;
+        progress.advance(stored.next_header()?.map_or(0, |header| header.length.into()));
+    }
+    let (mut count, mut saved) = (restored, Instant::now());
+    while let batch @ [_, ..] = &stored.next_batch()?[..] {
+        try_join_all(batch.iter().map(|(it, data)| client.restore_chunk(it.blob, it.number, data.clone())))
+            .await?;
+        progress.advance(batch.iter().map(|(it, _)| u64::from(it.length)).sum());
+        count += batch.len() as u64;
         if saved.elapsed() >= CHECKPOINT_INTERVAL {
             run.save_count(RestoreCounter::Chunks, count).await?;
             saved = Instant::now();
         }
     }
-    try_join_all(batch).await?;
     drop(progress);
     run.save_count(RestoreCounter::Chunks, ALL_CHUNKS).await
 }

@@ -2,7 +2,7 @@
 //!
 //! It never replaces a key. Each write requires that its key is absent, so a resumed run may repeat some.
 
-use super::admin_fence::ActiveRestore;
+use super::active::ActiveRestore;
 use super::checkpoint::RestoreProgress;
 use super::contents::{RestoreContents, SpaceHandling};
 use super::options::{LoadedData, RestoreOptions};
@@ -10,13 +10,13 @@ use super::puts::{RestoreWriter, RestoredKey};
 use super::revisions::RevisionPlan;
 use super::selection::LoadSelection;
 use super::shortage::retry_while_full;
-use super::{files, rate_limits, sequences, signing_key, spaces, stages, tree_loads};
+use super::{clock, files, rate_limits, sequences, signing_key, spaces, stages, tree_loads};
 use crate::automation::schedules::WaitingBackupSchedules;
 use crate::automation::tokens::{BackupTokens, TOKENS};
 use crate::check::verify_backups;
 use crate::cluster::connector::Context;
 use crate::cluster::space_list::fetch_latest_spaces;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::manifest::{StoredBackup, merge_chain};
 use crate::format::merge::SortedEntrySource;
 use crate::kinds::{check_features, find_space_id, names_blobs};
@@ -24,7 +24,7 @@ use crate::lost_shards::repair_lost_shards;
 use crate::observer::Stage;
 use client::Client;
 use common::btree::CollectBTree;
-use key_files::backup_entry::{BackupEntryOrTombstone, BackupKeyExpiry, KeyOrSequenceValue};
+use key_files::backup_entry::{BackupEntryOrTombstone, KeyOrSequenceValue};
 use kvserver::service::SpaceJson;
 use raftstore::{SystemClock, WallClockSource};
 use service_catalog::{all_data_kinds, all_services};
@@ -51,7 +51,7 @@ impl<'a> BulkLoad<'a> {
         client: &Client,
         chain: Vec<StoredBackup>,
         selection: LoadSelection,
-    ) -> Result<Self, Error> {
+    ) -> Result<Self> {
         let manifest = &chain[0].manifest;
         if let Some(missing) = manifest.describe_missing_keys() {
             context.observer.warn(&missing);
@@ -71,7 +71,7 @@ impl<'a> BulkLoad<'a> {
     }
 
     /// What the first run does before it records its checkpoint.
-    pub(super) async fn prepare_cluster(&self) -> Result<(), Error> {
+    pub(super) async fn prepare_cluster(&self) -> Result<()> {
         if let Some(files) = &self.contents.files {
             files::wait_for_remains(&self.client, files, &*self.context.observer).await?;
         }
@@ -97,7 +97,7 @@ impl<'a> BulkLoad<'a> {
         active: &ActiveRestore,
         progress: &mut RestoreProgress,
         revisions: &RevisionPlan,
-    ) -> Result<LoadedData, Error> {
+    ) -> Result<LoadedData> {
         let ActiveRestore { client, run, .. } = active;
         let timeout = self.options.timeout;
         let manifest = &self.chain[0].manifest;
@@ -119,9 +119,12 @@ impl<'a> BulkLoad<'a> {
         }
         // After the chunks, which may take hours, and before any key that holds a time.
         if let Some(moment) = self.contents.moment.filter(|_| self.selection.is_whole) {
-            moment
-                .restore_cluster_time(run.target(client, RestoreGap::default()), self.is_new_cluster())
-                .await?;
+            clock::restore_cluster_time(
+                moment,
+                run.target(client, RestoreGap::default()),
+                self.is_new_cluster(),
+            )
+            .await?;
         }
         let mut target = run.target(client, self.contents.gap_until_now(client).await?);
         target.is_new = self.is_new_cluster();
@@ -160,7 +163,7 @@ impl<'a> BulkLoad<'a> {
     }
 
     /// Gives a new cluster the backup's limits and rules, and stores its tokens and schedules for the take-over.
-    async fn restore_access(&self, active: &ActiveRestore) -> Result<(), Error> {
+    async fn restore_access(&self, active: &ActiveRestore) -> Result<()> {
         let manifest = &self.chain[0].manifest;
         let observer = &*self.context.observer;
         if find_space_id(&manifest.spaces, access::SIGNING_SPACE).is_some()
@@ -184,7 +187,7 @@ impl<'a> BulkLoad<'a> {
     }
 
     /// The offsets and the partitions of a backup from `flotilla recover` may come from different moments.
-    async fn lower_offsets(&self) -> Result<(), Error> {
+    async fn lower_offsets(&self) -> Result<()> {
         let offsets = ConsumerOffsets::new(&all_services(), &all_data_kinds());
         if self.selection.spaces.iter().any(|space| offsets.depend_on(&space.name)) {
             offsets.lower(&self.client, PartitionEndSource::Cluster).await?;
@@ -199,7 +202,7 @@ impl<'a> BulkLoad<'a> {
         ActiveRestore { client, run, .. }: &ActiveRestore,
         gap: &RestoreGap,
         checkpoint: &mut RestoreProgress,
-    ) -> Result<u64, Error> {
+    ) -> Result<u64> {
         let contents = &self.contents;
         let timeout = self.options.timeout;
         let manifest = &self.chain[0].manifest;
@@ -210,7 +213,7 @@ impl<'a> BulkLoad<'a> {
         let numbered =
             Vec::from_iter(services.iter().filter_map(|it| Some((it.name(), it.version_numbered_prefix()?))));
         let progress = contents.observer.begin_stage(Stage::RestoreKeys(manifest.keys));
-        let after = checkpoint.resume_position().cloned();
+        let after = checkpoint.place.clone();
         let mut puts = RestoreWriter::new(client, run, timeout);
         let mut entries = merge_chain(&self.chain)?;
         let mut keys = 0;
@@ -231,12 +234,10 @@ impl<'a> BulkLoad<'a> {
             {
                 continue;
             }
-            let ttl = match stay {
-                BackupKeyExpiry::Forever => None,
-                BackupKeyExpiry::Until(until_ms) if until_ms <= manifest.taken_ms => continue,
-                BackupKeyExpiry::Until(until_ms) => Some(Duration::from_millis(until_ms - manifest.taken_ms)),
-                BackupKeyExpiry::Lease(ttl_ms) => Some(Duration::from_millis(ttl_ms)),
-            };
+            let ttl = stay.ttl_ms(manifest.taken_ms).map(Duration::from_millis);
+            if ttl == Some(Duration::ZERO) {
+                continue;
+            }
             let value = contents.shifted(space, &place.key, value, gap);
             let is_numbered = numbered
                 .iter()

@@ -13,8 +13,9 @@ mod writer;
 
 pub(super) use undo_hint::describe_undo;
 
-use super::admin_fence::ActiveRestore;
+use super::active::ActiveRestore;
 use super::checkpoint::{RestoreCounter, RestoreOwnershipClaim};
+use super::clock::gap_until_now;
 use super::options::RestoreOptions;
 use super::selection::{LoadScope, is_standalone};
 use super::shortage::retry_while_full;
@@ -25,17 +26,16 @@ use crate::datasets::backup_view::BackupView;
 use crate::datasets::cluster_view::ClusterView;
 use crate::datasets::compare::{CompareOptions, Comparison, DatasetChanges, compare_datasets};
 use crate::datasets::expansion::{DatasetPair, expand_selectors, require_items};
-use crate::datasets::kinds::{TOPIC, dataset_kinds};
+use crate::datasets::kinds::TOPIC;
 use crate::datasets::space_kind::SpaceKind;
 use crate::datasets::space_roles::SpaceRoles;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::manifest::StoredBackup;
 use crate::observer::{Question, Stage};
 use client::Client;
 use plain_spaces::PlainSpaceChanges;
 use proto::Code;
 use recheck::{ChangeStatus, RecheckedChanges};
-use service_host::RestoreGap;
 use service_host::dataset::{ChangeList, DataView, DatasetRestore, ItemClass};
 use writer::PartWriter;
 
@@ -63,10 +63,10 @@ impl<'a> PartRestore<'a> {
         options: &'a RestoreOptions,
         client: &Client,
         chain: Vec<StoredBackup>,
-    ) -> Result<Self, Error> {
+    ) -> Result<Self> {
         let observer = &*context.observer;
         let backup = BackupView::from_chain(chain, &options.selectors, observer).await?;
-        let cluster = ClusterView::open(client, context, SpaceRoles::new(dataset_kinds())).await?;
+        let cluster = ClusterView::open(client, context, SpaceRoles::all()).await?;
         let mut pairs = expand_selectors(&options.selectors, &backup, &cluster, observer).await?;
         pairs.retain(|pair| !(options.without_files && pair.has_blobs()));
         let comparison = Comparison { datasets: Vec::new() };
@@ -78,7 +78,7 @@ impl<'a> PartRestore<'a> {
         &mut self,
         loaded: &LoadScope,
         resumed: Option<&RestoreOwnershipClaim>,
-    ) -> Result<(), Error> {
+    ) -> Result<()> {
         let options = self.options;
         let observer = &*self.context.observer;
         if options.replaces {
@@ -119,7 +119,7 @@ impl<'a> PartRestore<'a> {
         &self.comparison
     }
 
-    pub(super) async fn find_rules_to_pause(&self) -> Result<RestoredRules, Error> {
+    pub(super) async fn find_rules_to_pause(&self) -> Result<RestoredRules> {
         automations::find_rules_to_pause(self.options, &self.comparison, &self.backup).await
     }
 
@@ -128,7 +128,7 @@ impl<'a> PartRestore<'a> {
     }
 
     /// The comparison, and the items of the `loaded` datasets.
-    pub(super) async fn list_with_loaded(mut self, loaded: &LoadScope) -> Result<Comparison, Error> {
+    pub(super) async fn list_with_loaded(mut self, loaded: &LoadScope) -> Result<Comparison> {
         let mut pairs = std::mem::take(&mut self.pairs);
         let is_dataset =
             |pair: &DatasetPair| pair.kind.name() != SpaceKind::NAME || !is_standalone(&pair.source.dataset);
@@ -139,12 +139,10 @@ impl<'a> PartRestore<'a> {
     }
 
     /// Applies the changes, and returns them. The automations must be paused.
-    pub(super) async fn apply(mut self, active: &ActiveRestore) -> Result<Comparison, Error> {
+    pub(super) async fn apply(mut self, active: &ActiveRestore) -> Result<Comparison> {
         let client = &active.client;
         let timeout = self.options.timeout;
-        let taken = self.backup.time();
-        let now = client.fetch_uncached_time().await?;
-        let gap = RestoreGap::new(taken.cluster_ms..now.latest_ms(), taken.unix_ms..now.agreed_unix_ms());
+        let gap = gap_until_now(self.backup.time(), client).await?;
         let shift_ms = gap.unix_ms.end.wrapping_sub(gap.unix_ms.start);
         self.replan_automations(shift_ms.cast_signed()).await?;
 
@@ -155,14 +153,7 @@ impl<'a> PartRestore<'a> {
         retry_while_full(timeout, || active.run.save_count(RestoreCounter::ExpiryShiftMs, shift_ms)).await?;
         let progress =
             self.context.observer.begin_stage(Stage::ApplyChanges(self.comparison.totals().changes()));
-        let writer = PartWriter::new(
-            self.context,
-            &self.backup,
-            &active.run,
-            active.run.target(client, gap),
-            progress,
-        )
-        .await?;
+        let writer = PartWriter::new(active, &self.backup, gap, progress).await?;
         // The run goes on after a conflict, so that each repetition has less left to do.
         let mut conflicts = Vec::new();
         for planned in &self.comparison.datasets {
@@ -183,7 +174,7 @@ impl<'a> PartRestore<'a> {
 
     /// An automation writes to its own space until it is paused, so a plan for that space is often out of date by then. This shows a
     /// new one, and asks again.
-    async fn replan_automations(&mut self, shift_ms: i64) -> Result<(), Error> {
+    async fn replan_automations(&mut self, shift_ms: i64) -> Result<()> {
         for index in 0..self.comparison.datasets.len() {
             let planned = &self.comparison.datasets[index];
             if !automations::is_space_of_automation(&planned.pair) {
@@ -213,7 +204,7 @@ impl<'a> PartRestore<'a> {
         planned: &DatasetChanges,
         writer: &PartWriter<'_>,
         shift_ms: i64,
-    ) -> Result<Option<String>, Error> {
+    ) -> Result<Option<String>> {
         let pair = &planned.pair;
         let write = async |changes: &dyn ChangeList| match pair
             .kind
@@ -254,14 +245,14 @@ impl<'a> PartRestore<'a> {
         CompareOptions { deletes: self.options.replaces, expiry_shift_ms, is_restore: true }
     }
 
-    async fn compare_pairs(&self, pairs: Vec<DatasetPair>, shift_ms: i64) -> Result<Comparison, Error> {
+    async fn compare_pairs(&self, pairs: Vec<DatasetPair>, shift_ms: i64) -> Result<Comparison> {
         let progress = self.context.observer.begin_stage(Stage::CompareItems);
         let options = self.compare_options(shift_ms);
         compare_datasets(pairs, &self.backup, &self.cluster, options, &|| progress.advance(1)).await
     }
 
     /// It shows no progress, because the writer's bar may be showing already.
-    async fn compare_again(&self, pair: &DatasetPair, shift_ms: i64) -> Result<DatasetChanges, Error> {
+    async fn compare_again(&self, pair: &DatasetPair, shift_ms: i64) -> Result<DatasetChanges> {
         let options = self.compare_options(shift_ms);
         let mut fresh =
             compare_datasets(vec![pair.clone()], &self.backup, &self.cluster, options, &|| ()).await?;

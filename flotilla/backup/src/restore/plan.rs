@@ -6,7 +6,6 @@
 use super::checkpoint::{RestoreIntent, StoredRestore, read_checkpoint};
 use super::load::BulkLoad;
 use super::options::{RestoreOptions, RestorePreviewReport};
-use super::origin::find_foreign_origin;
 use super::parts::{PartRestore, describe_undo};
 use super::point::find_source;
 use super::revisions::RevisionPlan;
@@ -14,10 +13,9 @@ use super::selection::{LoadScope, LoadSelection, occupied_error, require_dataset
 use crate::automation::pauses::BACKUP_PRUNING;
 use crate::automation::rules::{PAUSED_MEANWHILE, RestoredRules};
 use crate::automation::schedules::BACKUP_SCHEDULES;
-use crate::cluster::admin::fetch_level;
 use crate::cluster::connector::{Context, connect_unlimited};
 use crate::cluster::space_list::fetch_latest_spaces;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::manifest::StoredBackup;
 use crate::kinds::find_space_id;
 use crate::observer::Question;
@@ -43,19 +41,19 @@ pub(super) struct PlannedRestore<'a> {
     scope: LoadScope,
     /// The rules that return with either part.
     rules: RestoredRules,
-    /// The name and id of the backup's cluster, unless it is this one.
-    foreign_origin: Option<String>,
+    /// Whether the backup is another cluster's: by its id, or else by its name.
+    is_foreign: bool,
 }
 
 impl<'a> PlannedRestore<'a> {
     /// Verifies the backup, and refuses what the restore could not finish.
-    pub(super) async fn compute(context: &'a Context, options: &'a RestoreOptions) -> Result<Self, Error> {
+    pub(super) async fn compute(context: &'a Context, options: &'a RestoreOptions) -> Result<Self> {
         require_datasets(&options.selectors)?;
         let folder = find_source(context, options).await?;
         let chain = open_named_backup(&folder, &*context.observer)?.lock_with_ancestors()?;
         let manifest = &chain[0].manifest;
         let client = connect_unlimited(context, options.timeout).await?;
-        require_level(fetch_level(context).await?)?;
+        require_level(context.fetch_level().await?)?;
         let resumed = read_checkpoint(&client, context).await?;
         if let Some(stored) = &resumed {
             stored.check_same_restore(&options.restore_id(manifest))?;
@@ -94,8 +92,11 @@ impl<'a> PlannedRestore<'a> {
             }
             load = Some(prepared);
         }
-        let revisions = RevisionPlan::new(options, manifest, context, &client).await?;
-        let foreign_origin = find_foreign_origin(&chain[0], &client, context).await?;
+        let is_own =
+            context.fetch_cluster_id().await?.zip(manifest.cluster_id.as_ref()).map(|(own, id)| own == *id);
+        let revisions =
+            RevisionPlan::new(options, manifest, is_own == Some(true), &client, &*context.observer).await?;
+        let is_foreign = !is_own.unwrap_or(manifest.cluster == client.cached_cluster().name);
         Ok(Self {
             context,
             options,
@@ -107,7 +108,7 @@ impl<'a> PlannedRestore<'a> {
             revisions,
             scope,
             rules,
-            foreign_origin,
+            is_foreign,
         })
     }
 
@@ -123,7 +124,7 @@ impl<'a> PlannedRestore<'a> {
     /// Whether the returning rules wait for `flotilla cluster take-over`. Another cluster may still be running them, and a new one
     /// gets tokens that may have been revoked since.
     fn waits_for_take_over(&self) -> bool {
-        self.options.paused || self.foreign_origin.is_some() || self.makes_new_cluster()
+        self.options.paused || self.is_foreign || self.makes_new_cluster()
     }
 
     /// Those of the `paused` automations that stay so when the restore has ended.
@@ -142,7 +143,7 @@ impl<'a> PlannedRestore<'a> {
     }
 
     /// Tells the operator what will happen.
-    pub(super) async fn show(&self) -> Result<(), Error> {
+    pub(super) async fn show(&self) -> Result<()> {
         let observer = &*self.context.observer;
         let manifest = &self.chain[0].manifest;
         let mut text = format!("The plan for the backup of {}:\n", manifest.taken);
@@ -169,16 +170,18 @@ impl<'a> PlannedRestore<'a> {
         if self.resumed.is_none() {
             observer.note(&describe_undo(self.context, manifest.taken_ms).await?);
         }
-        if let Some(origin) = &self.foreign_origin {
+        if self.is_foreign {
+            let id = manifest.cluster_id.as_deref().unwrap_or("unknown");
             observer.warn(&format!(
-                "this is a backup of another cluster, {origin}: its data replaces this cluster's"
+                "this is a backup of another cluster, {} with the id {id}: its data replaces this cluster's",
+                manifest.cluster
             ));
         }
         Ok(())
     }
 
     /// Asks, unless the plan only creates. `--replace` always asks, so that a script without `--yes` fails at its first use.
-    pub(super) async fn confirm(&self) -> Result<(), Error> {
+    pub(super) async fn confirm(&self) -> Result<()> {
         // The trees of a resumed run may be its own, and the first run has asked about any others.
         let discards_history = self.revisions.discards_history && self.resumed.is_none();
         let overwrites = self.overwrites_items() && !is_on(Mutation::RestoreWithoutAsking);
@@ -194,7 +197,7 @@ impl<'a> PlannedRestore<'a> {
     }
 
     /// What later runs must know of this plan.
-    pub(super) async fn to_intent(&self) -> Result<RestoreIntent, Error> {
+    pub(super) async fn to_intent(&self) -> Result<RestoreIntent> {
         let mut paused = self.rules.names();
         if self.loads_whole_backup() && !is_on(Mutation::ServeWhileLoading) {
             paused.insert(CLIENTS_PAUSE.to_owned());
@@ -209,7 +212,7 @@ impl<'a> PlannedRestore<'a> {
     }
 
     /// The users' spaces that are loaded while the cluster serves, each with its access mode afterwards.
-    async fn find_spaces_to_close(&self) -> Result<BTreeMap<String, AccessJson>, Error> {
+    async fn find_spaces_to_close(&self) -> Result<BTreeMap<String, AccessJson>> {
         let Some(load) = self.load.as_ref().filter(|load| !load.selection.is_whole) else {
             return Ok(BTreeMap::new());
         };
@@ -220,7 +223,7 @@ impl<'a> PlannedRestore<'a> {
     }
 
     /// Lists the plan item by item. That takes a listing of the loaded datasets, which a real run does without.
-    pub(super) async fn into_preview(self) -> Result<RestorePreviewReport, Error> {
+    pub(super) async fn into_preview(self) -> Result<RestorePreviewReport> {
         let parts = match self.parts {
             Some(parts) => parts,
             None => PartRestore::open(self.context, self.options, &self.client, self.chain.clone()).await?,
@@ -244,7 +247,7 @@ async fn can_load_everything(
     options: &RestoreOptions,
     backup: &StoredBackup,
     client: &Client,
-) -> Result<bool, Error> {
+) -> Result<bool> {
     let Some(selection) = LoadSelection::of_request(options, &backup.manifest.spaces) else {
         return Ok(false);
     };
@@ -257,7 +260,7 @@ async fn can_load_everything(
 }
 
 /// Below this level, nodes can neither pause automations nor exempt a restore from the rules of spaces.
-fn require_level(level: FormatLevel) -> Result<(), Error> {
+fn require_level(level: FormatLevel) -> Result<()> {
     if level >= FormatLevel::GUARDED_RESTORES {
         return Ok(());
     }

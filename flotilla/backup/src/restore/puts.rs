@@ -9,7 +9,7 @@ pub(super) use batch::RestoredKey;
 
 use super::checkpoint::RestoreOwnershipClaim;
 use super::shortage::retry_while_full;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use batch::FencedBatchWriter;
 use client::Client;
 use common::task::SpawnBoxed;
@@ -50,7 +50,7 @@ pub(super) struct RestoreWriter {
     /// None is empty.
     open: BTreeMap<GroupId, OpenBatch>,
     /// Each yields the time that it took.
-    in_flight: JoinSet<Result<Duration, Error>>,
+    in_flight: JoinSet<Result<Duration>>,
     window: usize,
     flushed_at: Instant,
 }
@@ -80,7 +80,7 @@ impl RestoreWriter {
     ///
     /// # Errors
     /// If an earlier write failed, or another run has taken over.
-    pub(super) async fn add_key(&mut self, key: RestoredKey) -> Result<(), Error> {
+    pub(super) async fn add_key(&mut self, key: RestoredKey) -> Result<()> {
         let (group, bytes) = (group_of(&self.topology, &key.key), key.request_bytes());
         let bytes_max = BATCH_BYTES_MAX.min(self.topology.limits.batch_bytes_max);
         let due = match self.open.get(&group) {
@@ -107,7 +107,7 @@ impl RestoreWriter {
     ///
     /// # Errors
     /// As [`add_key`](Self::add_key).
-    pub(super) async fn flush(&mut self) -> Result<(), Error> {
+    pub(super) async fn flush(&mut self) -> Result<()> {
         while let Some((group, batch)) = self.open.pop_first() {
             self.start_batch(group, batch.keys).await?;
         }
@@ -119,7 +119,7 @@ impl RestoreWriter {
         Ok(())
     }
 
-    async fn start_batch(&mut self, group: GroupId, keys: Vec<RestoredKey>) -> Result<(), Error> {
+    async fn start_batch(&mut self, group: GroupId, keys: Vec<RestoredKey>) -> Result<()> {
         let writer = FencedBatchWriter {
             fence: self.fence_in_group(group, &keys[0].key).await?,
             client: self.client.space(&keys[0].space),
@@ -137,7 +137,7 @@ impl RestoreWriter {
     }
 
     /// Creates the group's fence in the shard of `key`, unless it has one.
-    async fn fence_in_group(&mut self, group: GroupId, key: &[u8]) -> Result<Vec<u8>, Error> {
+    async fn fence_in_group(&mut self, group: GroupId, key: &[u8]) -> Result<Vec<u8>> {
         if let Some(fence) = self.fences.get(&group) {
             return Ok(fence.clone());
         }
@@ -148,7 +148,7 @@ impl RestoreWriter {
         Ok(fence)
     }
 
-    async fn await_one_batch(&mut self) -> Result<(), Error> {
+    async fn await_one_batch(&mut self) -> Result<()> {
         let Some(ended) = self.in_flight.join_next().await else { return Ok(()) };
         self.window = match ended.map_err(Error::from_error)? {
             Ok(time) if time < SLOW_BATCH_TIME => WINDOW_MAX.min(self.window + 1),

@@ -1,8 +1,7 @@
 //! Brings the backup's rate limits into the cluster.
 
-use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT, fetch_limits};
-use crate::cluster::connector::{AdminCall, Context};
-use crate::error::Error;
+use crate::cluster::connector::Context;
+use crate::error::Result;
 use crate::format::manifest::BackupManifest;
 use kvserver::service::{RateLimitsJson, SpaceJson};
 use proto::RateLimitSubject;
@@ -15,7 +14,7 @@ pub(super) async fn restore_rate_limits(
     manifest: &BackupManifest,
     restored: &[SpaceJson],
     is_whole: bool,
-) -> Result<(), Error> {
+) -> Result<()> {
     if manifest.rate_limits.is_empty() {
         return Ok(());
     }
@@ -31,16 +30,13 @@ pub(super) async fn restore_rate_limits(
             None => is_whole.then_some(subject),
         }
     };
-    let (admin, existing) =
-        (AdminClient::new(context, DEFAULT_TIMEOUT), fetch_limits(context).await?.by_subject());
+    let existing = context.get::<RateLimitsJson>(RateLimitsJson::PATH).await?.by_subject();
     for (subject, rate) in manifest.rate_limits.by_subject() {
         if let Some(subject) = in_cluster(subject).filter(|subject| !existing.contains_key(subject)) {
-            admin.send(&limit_call(&subject, rate)).await?;
+            context
+                .put(RateLimitsJson::PATH, json!({ (subject.kind()): subject.name, "per_second": rate }))
+                .await?;
         }
     }
     Ok(())
-}
-
-fn limit_call(subject: &RateLimitSubject, per_second: u32) -> AdminCall {
-    AdminCall::put(RateLimitsJson::PATH, json!({ (subject.kind()): subject.name, "per_second": per_second }))
 }

@@ -4,10 +4,9 @@
 //! has never stopped counting, and each tree has a floor of its own. In both cases the shards keep their watches.
 
 use super::options::{RestoreOptions, TREE_KIND};
-use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT, fetch_cluster_id};
-use crate::cluster::connector::{AdminCall, Context};
+use crate::cluster::connector::Context;
 use crate::datasets::space_kind::SpaceKind;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::manifest::{BackupManifest, StoredBackup};
 use crate::observer::Observer;
 use client::Client;
@@ -40,11 +39,10 @@ impl RevisionPlan {
     pub(super) async fn new(
         options: &RestoreOptions,
         manifest: &BackupManifest,
-        context: &Context,
+        is_own_backup: bool,
         client: &Client,
-    ) -> Result<Self, Error> {
-        let origin = &manifest.cluster_id;
-        let is_own_backup = origin.is_some() && *origin == fetch_cluster_id(context).await?;
+        observer: &dyn Observer,
+    ) -> Result<Self> {
         let moves_here = !is_own_backup && options.selects_whole_datasets();
         let has_spaces = options.is_whole() || !options.whole_datasets(SpaceKind::NAME).is_empty();
         let mut plan = Self {
@@ -62,7 +60,7 @@ impl RevisionPlan {
                 .any(|(tree, state)| state.keys > 0 && (plan.raises_shards || plan.selects(tree)));
         }
         if moves_here && plan.trees_above.is_none() {
-            warn_of_trees_ahead(manifest, &*context.observer);
+            warn_of_trees_ahead(manifest, observer);
         }
         Ok(plan)
     }
@@ -84,7 +82,7 @@ impl RevisionPlan {
         backup: &StoredBackup,
         context: &Context,
         client: &Client,
-    ) -> Result<(), Error> {
+    ) -> Result<()> {
         if self.raises_shards {
             self.raise_shards(&backup.manifest, context).await?;
         }
@@ -117,7 +115,7 @@ impl RevisionPlan {
         self.trees.is_empty() || self.trees.contains(tree.name())
     }
 
-    async fn raise_shards(&self, manifest: &BackupManifest, context: &Context) -> Result<(), Error> {
+    async fn raise_shards(&self, manifest: &BackupManifest, context: &Context) -> Result<()> {
         let now_ms = SystemClock.now_ms();
         if now_ms < manifest.taken_ms && self.above.is_none() {
             context.observer.warn(&format!(
@@ -128,9 +126,8 @@ impl RevisionPlan {
         }
         let highest = Revision(manifest.highest_revision.max(self.above.unwrap_or(0)));
         let floor = kvserver::revision_floor(highest, manifest.taken_ms, now_ms);
-        let request = AdminCall::post("/v1/revisions", json!({"floor": floor.0}));
-        let raised = AdminClient::new(context, DEFAULT_TIMEOUT).send(&request).await;
-        raised.map(drop).map_err(|why| Error::Failed(format!("cannot raise the cluster's revisions: {why}")))
+        let raised = context.post("/v1/revisions", json!({"floor": floor.0})).await;
+        raised.map_err(|why| Error::Failed(format!("cannot raise the cluster's revisions: {why}")))
     }
 }
 

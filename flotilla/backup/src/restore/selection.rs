@@ -8,11 +8,10 @@ use crate::cluster::connector::Context;
 use crate::cluster::space_list::fetch_latest_spaces;
 use crate::datasets::backup_view::BackupView;
 use crate::datasets::expansion::DatasetPair;
-use crate::datasets::kinds::dataset_kinds;
 use crate::datasets::selector::{Selector, SelectorSet};
 use crate::datasets::space_kind::SpaceKind;
 use crate::datasets::space_roles::{SpaceRole, SpaceRoles};
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::kinds::{is_bulk_space, is_merged_space};
 use crate::node_keys::NodeKeyFilter;
 use client::{Client, Consistency, Range};
@@ -57,7 +56,7 @@ impl LoadScope {
         backup: &BackupView,
         client: &Client,
         context: &Context,
-    ) -> Result<Self, Error> {
+    ) -> Result<Self> {
         if options.replaces {
             return Ok(Self::default());
         }
@@ -142,7 +141,7 @@ impl LoadSelection {
             let spaces = all.iter().filter(is_wanted).cloned().collect();
             return Some(Self { spaces, trees: BTreeSet::new(), is_whole: true });
         }
-        let roles = SpaceRoles::new(dataset_kinds());
+        let roles = SpaceRoles::all();
         // A space is closed while it is loaded, which `default` cannot be.
         let is_users = |name: &str| {
             name != DEFAULT_SPACE && is_space_name(name) && matches!(roles.role_of(name), SpaceRole::User)
@@ -193,11 +192,7 @@ impl LoadSelection {
     }
 
     /// Names a destination that is not empty. It scans each, because the nodes' key counts omit groups that do not respond.
-    pub(super) async fn find_data(
-        &self,
-        client: &Client,
-        context: &Context,
-    ) -> Result<Option<String>, Error> {
+    pub(super) async fn find_data(&self, client: &Client, context: &Context) -> Result<Option<String>> {
         for name in &self.trees {
             if !is_tree_unused(client, name).await? {
                 return Ok(Some(format!("the tree {name}")));
@@ -226,8 +221,8 @@ impl LoadSelection {
 }
 
 /// Refuses a selected space that only stores other datasets, or describes the running cluster.
-pub(super) fn require_datasets(set: &SelectorSet) -> Result<(), Error> {
-    let roles = SpaceRoles::new(dataset_kinds());
+pub(super) fn require_datasets(set: &SelectorSet) -> Result<()> {
+    let roles = SpaceRoles::all();
     for selector in &set.selectors {
         let Selector::Dataset { kind: SpaceKind::NAME, selection } = selector else { continue };
         let name = selection.dataset.as_str();
@@ -258,7 +253,7 @@ fn is_whole_in_place(pair: &DatasetPair, kind: &str) -> bool {
 }
 
 /// Whether a tree is missing or has nothing but its root. A load clears its tree, so that must have no history and no lease either.
-async fn is_tree_unused(client: &Client, name: &str) -> Result<bool, Error> {
+async fn is_tree_unused(client: &Client, name: &str) -> Result<bool> {
     let tree = client.tree(name)?;
     let records = client.space(trees::SPACE).with_consistency(Consistency::Linearizable);
     let first = missing_space_as_empty(records.scan(Range::prefix(tree.routing_key())).collect(2).await)?;

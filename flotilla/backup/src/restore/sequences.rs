@@ -3,7 +3,7 @@
 //! This must precede restoring keys: otherwise a client could take the number of a key that is yet to be restored.
 
 use super::contents::RestoreContents;
-use crate::error::Error;
+use crate::error::Result;
 use crate::format::excerpt::ExcerptReader;
 use crate::format::manifest::{StoredBackup, merge_chain};
 use crate::format::merge::SortedEntrySource;
@@ -29,7 +29,7 @@ pub(super) async fn raise_sequences(
     contents: &RestoreContents,
     client: &Client,
     spaces: &[SpaceJson],
-) -> Result<(), Error> {
+) -> Result<()> {
     if spaces.is_empty() {
         return Ok(());
     }
@@ -54,7 +54,7 @@ type SequencePlacement<'a> = &'a dyn Fn(u32, &[u8]) -> Option<(Client, Vec<u8>)>
 pub(super) async fn raise_placed_sequences(
     chain: &[StoredBackup],
     placement: SequencePlacement<'_>,
-) -> Result<(), Error> {
+) -> Result<()> {
     let ends = chain.iter().map(parts_with_sequences).collect::<Result<Vec<_>, _>>()?;
     raise_sequences_among(ExcerptReader::Chain(merge_chain(&ends)?), placement).await
 }
@@ -62,7 +62,7 @@ pub(super) async fn raise_placed_sequences(
 async fn raise_sequences_among(
     mut entries: ExcerptReader<'_>,
     placement: SequencePlacement<'_>,
-) -> Result<(), Error> {
+) -> Result<()> {
     let mut raising = FuturesUnordered::new();
     while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
         consume_budget().await;
@@ -78,7 +78,7 @@ async fn raise_sequences_among(
 }
 
 /// The backup reduced to its last parts, since sequences sort after all keys.
-fn parts_with_sequences(backup: &StoredBackup) -> Result<StoredBackup, Error> {
+fn parts_with_sequences(backup: &StoredBackup) -> Result<StoredBackup> {
     let mut end = backup.clone();
     for name in std::mem::take(&mut end.manifest.parts).into_iter().rev() {
         end.manifest.parts.insert(0, name);

@@ -1,6 +1,6 @@
 //! Waits while the cluster refuses new data. A restore's own burst of writes can cause a shortage that ends within seconds.
 
-use crate::error::Error;
+use crate::error::{Error, Result};
 use common::backoff::Backoff;
 use proto::ErrorClass;
 use std::time::Duration;
@@ -9,10 +9,10 @@ use tokio::time::sleep;
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(4));
 
 /// Repeats `step` while the cluster has no room for it, with delays of `timeout` in all. The step must be resumable.
-pub(super) async fn retry_while_full<T, F: Future<Output = Result<T, Error>>>(
+pub(super) async fn retry_while_full<T, F: Future<Output = Result<T>>>(
     timeout: Duration,
     step: impl Fn() -> F,
-) -> Result<T, Error> {
+) -> Result<T> {
     let (mut backoff, mut remaining) = (RETRY_BACKOFF, timeout);
     loop {
         match Box::pin(step()).await {

@@ -1,8 +1,7 @@
 //! Restores the key that S3 keys derive from. A backup has it only sealed, and a node opens it with the operator's recovery key.
 
-use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT};
-use crate::cluster::connector::{AdminCall, Context};
-use crate::error::Error;
+use crate::cluster::connector::Context;
+use crate::error::{Error, Result};
 use crate::observer::Observer;
 use kvserver::RecoveryKey;
 use serde_json::json;
@@ -18,16 +17,15 @@ pub(super) async fn restore_signing_key(
     context: &Context,
     sealed: Option<&str>,
     recovery: &RecoveryKey,
-) -> Result<(), Error> {
+) -> Result<()> {
     let Some(sealed) = sealed else {
         return Err(Error::Failed(format!(
             "the backup has no signing key, because its cluster had no recovery key: leave out --recovery-key, and {ROTATION}"
         )));
     };
     let body = json!({"recovery_key": recovery.reveal(), "sealed": sealed});
-    let admin = AdminClient::new(context, DEFAULT_TIMEOUT);
-    let restored = admin.send(&AdminCall::put("/v1/signing-key", body)).await;
-    restored.map(drop).map_err(|why| Error::Failed(format!("cannot restore the signing key: {why}")))
+    let restored = context.put("/v1/signing-key", body).await;
+    restored.map_err(|why| Error::Failed(format!("cannot restore the signing key: {why}")))
 }
 
 /// Says what the chosen passwords and S3 keys of a backup need, if it is restored without a recovery key.

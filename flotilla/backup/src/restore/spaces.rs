@@ -3,18 +3,17 @@
 //! A missing space is created with the backup's rules, which are its limits and its access mode. An existing space keeps its own.
 //! Rules never hinder the restore, because the nodes exempt its requests.
 
-use super::admin_fence::ActiveRestore;
+use super::active::ActiveRestore;
 use super::checkpoint::{self, RestoreIntent};
 use super::rate_limits::restore_rate_limits;
 use crate::automation::pauses::BACKUP_PRUNING;
-use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT};
-use crate::cluster::connector::{AdminCall, Context};
+use crate::cluster::connector::Context;
 use crate::cluster::space_list::fetch_latest_spaces;
-use crate::error::Error;
+use crate::error::Result;
 use crate::format::manifest::BackupManifest;
 use crate::kinds::find_space_id;
 use client::Client;
-use kvserver::service::{AccessJson, MapChangeResponseJson, NewSpaceJson, SpaceChangeJson, SpaceJson};
+use kvserver::service::{AccessJson, NewSpaceJson, SpaceChangeJson, SpaceJson};
 use serde_json::json;
 use std::collections::BTreeMap;
 
@@ -23,7 +22,7 @@ pub(super) async fn create_missing_spaces(
     ActiveRestore { fenced, client, .. }: &ActiveRestore,
     manifest: &BackupManifest,
     wanted: &[SpaceJson],
-) -> Result<(), Error> {
+) -> Result<()> {
     let existing = fetch_latest_spaces(client, fenced).await?;
     let missing =
         Vec::from_iter(wanted.iter().filter(|it| find_space_id(&existing, &it.name).is_none()).cloned());
@@ -41,7 +40,7 @@ pub(super) async fn close_spaces(
     manifest: &BackupManifest,
     loaded: &[SpaceJson],
     names: &BTreeMap<String, AccessJson>,
-) -> Result<(), Error> {
+) -> Result<()> {
     let closing = loaded.iter().filter(|space| names.contains_key(&space.name));
     let closed =
         Vec::from_iter(closing.map(|space| SpaceJson { access: AccessJson::Closed, ..space.clone() }));
@@ -53,10 +52,9 @@ pub(super) async fn close_spaces(
 pub(super) async fn set_access_modes(
     active: &ActiveRestore,
     modes: impl IntoIterator<Item = (&String, &AccessJson)>,
-) -> Result<(), Error> {
-    let admin = AdminClient::new(&active.fenced, DEFAULT_TIMEOUT);
+) -> Result<()> {
     for (name, access) in modes {
-        admin.send(&AdminCall::put(format!("/v1/spaces/{name}"), json!({"access": access}))).await?;
+        active.fenced.put(&format!("/v1/spaces/{name}"), json!({"access": access})).await?;
     }
     Ok(())
 }
@@ -65,28 +63,21 @@ pub(super) async fn set_access_modes(
 pub(super) async fn restrict_open_spaces(
     ActiveRestore { fenced, client, .. }: &ActiveRestore,
     wanted: &[SpaceJson],
-) -> Result<(), Error> {
+) -> Result<()> {
     let existing = fetch_latest_spaces(client, fenced).await?;
-    let admin = AdminClient::new(fenced, DEFAULT_TIMEOUT);
     for space in wanted.iter().filter(|space| !is_unrestricted(space)) {
         if existing.iter().any(|it| it.name == space.name && is_unrestricted(it)) {
-            let change = AdminCall::put(format!("/v1/spaces/{}", space.name), json!(rules_of(space)));
-            admin.fetch::<MapChangeResponseJson>(change).await?;
+            fenced.put(&format!("/v1/spaces/{}", space.name), json!(rules_of(space))).await?;
         }
     }
     Ok(())
 }
 
 /// Creates a space with its rules, unless it exists.
-pub(super) async fn create_space(context: &Context, client: &Client, space: &SpaceJson) -> Result<(), Error> {
+pub(super) async fn create_space(context: &Context, client: &Client, space: &SpaceJson) -> Result<()> {
     let SpaceJson { name, access, keys_max, bytes_max, value_bytes_max, .. } = space.clone();
     let new = NewSpaceJson { name, access, keys_max, bytes_max, value_bytes_max };
-    let creation = AdminCall::post("/v1/spaces", json!(new));
-    let Err(failure) =
-        AdminClient::new(context, DEFAULT_TIMEOUT).fetch::<MapChangeResponseJson>(creation).await
-    else {
-        return Ok(());
-    };
+    let Err(failure) = context.post("/v1/spaces", json!(new)).await else { return Ok(()) };
     // The reply may be lost, or a service or another restore may have created the space meanwhile.
     match fetch_latest_spaces(client, context).await {
         Ok(existing) if find_space_id(&existing, &space.name).is_some() => Ok(()),
@@ -100,7 +91,7 @@ pub(super) async fn try_record_restore_start(
     id: &str,
     client: &Client,
     intent: &RestoreIntent,
-) -> Result<bool, Error> {
+) -> Result<bool> {
     let space = SpaceJson { name: checkpoint::SPACE.to_owned(), ..SpaceJson::default() };
     create_space(context, client, &space).await?;
     checkpoint::try_create_checkpoint(client, id, intent)
@@ -114,15 +105,10 @@ pub(super) async fn try_record_restore_start(
 /// If the removal is not confirmed.
 pub(super) async fn remove_restore_space(
     ActiveRestore { fenced, client, run }: &ActiveRestore,
-) -> Result<(), Error> {
+) -> Result<()> {
     // A run that was superseded before this step must not report success.
     run.check_ownership().await?;
-    let removal = AdminCall::delete(format!("/v1/spaces/{}", checkpoint::SPACE));
-    let Err(failure) =
-        AdminClient::new(fenced, DEFAULT_TIMEOUT).fetch::<MapChangeResponseJson>(removal).await
-    else {
-        return Ok(());
-    };
+    let Err(failure) = fenced.delete_space(checkpoint::SPACE).await else { return Ok(()) };
     // The removal may have succeeded even if its reply was lost. A space with another id is a later restore's.
     match fetch_latest_spaces(client, fenced).await {
         Ok(existing) if find_space_id(&existing, checkpoint::SPACE) != Some(run.space_id) => Ok(()),

@@ -5,11 +5,11 @@
 
 use super::checkpoint::{CountedWriter, FencedPut, RestoreCounter, RestoreOwnershipClaim};
 use super::contents::{RestoreContents, SpaceHandling};
-use crate::error::Error;
+use crate::error::Result;
 use crate::format::manifest::StoredBackup;
 use crate::format::merge::SortedEntrySource;
 use crate::observer::Stage;
-use key_files::backup_entry::{BackupEntryOrTombstone, BackupKeyExpiry, KeyOrSequenceValue};
+use key_files::backup_entry::{BackupEntryOrTombstone, KeyOrSequenceValue};
 use service_host::{RestoreGap, RestoreStage};
 use std::time::Duration;
 use tokio::task::coop::consume_budget;
@@ -20,7 +20,7 @@ pub(super) async fn restore_stages(
     contents: &RestoreContents,
     gap: &RestoreGap,
     run: &RestoreOwnershipClaim,
-) -> Result<(), Error> {
+) -> Result<()> {
     if contents.stages.contains(&RestoreStage::Dormant)
         && run.read_count(RestoreCounter::Stage(RestoreStage::Catalog)).await?.is_none()
     {
@@ -37,13 +37,9 @@ pub(super) async fn restore_stages(
             else {
                 continue;
             };
-            let ttl_ms = match stay {
-                BackupKeyExpiry::Forever => None,
-                BackupKeyExpiry::Until(until_ms) => Some(until_ms.saturating_sub(chain[0].manifest.taken_ms)),
-                BackupKeyExpiry::Lease(ttl_ms) => Some(ttl_ms),
-            };
+            let ttl = stay.ttl_ms(chain[0].manifest.taken_ms).map(Duration::from_millis);
             if space.handling != SpaceHandling::Staged
-                || ttl_ms == Some(0)
+                || ttl == Some(Duration::ZERO)
                 || contents.stage(space, &place.key) != stage
             {
                 continue;
@@ -51,8 +47,7 @@ pub(super) async fn restore_stages(
             progress.advance(1);
             let keeps_existing = stage != RestoreStage::Dormant;
             let guard = contents.guard(space, &place.key, &value);
-            let (value, ttl) =
-                (contents.shifted(space, &place.key, value, gap), ttl_ms.map(Duration::from_millis));
+            let value = contents.shifted(space, &place.key, value, gap);
             writer
                 .put(FencedPut { space: &space.name, key: place.key, value, ttl, keeps_existing, guard })
                 .await?;

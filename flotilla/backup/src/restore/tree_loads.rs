@@ -3,12 +3,12 @@
 //! All runs of one restore use the same id for their loads. So a resumed run continues a tree, and skips a finished one, to which
 //! clients may have written since. A load never replaces a tree that has keys.
 
-use super::admin_fence::ActiveRestore;
+use super::active::ActiveRestore;
 use super::checkpoint::{RestoreCounter, RestoreOwnershipClaim};
 use super::contents::RestoreContents;
 use super::revisions::{RevisionPlan, raise_floor};
 use super::selection::LoadSelection;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::manifest::{BackupManifest, StoredBackup};
 use crate::format::merge::SortedEntrySource;
 use crate::format::tree_history::TreeHistoryFilter;
@@ -39,7 +39,7 @@ pub(super) async fn restore_trees(
     selection: &LoadSelection,
     ActiveRestore { client, run, .. }: &ActiveRestore,
     revisions: &RevisionPlan,
-) -> Result<(), Error> {
+) -> Result<()> {
     let Some(space) = contents.tree_space() else { return Ok(()) };
     let (mut entries, mut current) = (contents.excerpts.trees.read_entries(chain)?, None::<TreeRestore>);
     let progress = contents.observer.begin_stage(Stage::RestoreKeys(contents.excerpts.trees.entry_count));
@@ -75,7 +75,7 @@ async fn begin(
     record: RootRecord,
     run: &RestoreOwnershipClaim,
     contents: &RestoreContents,
-) -> Result<Option<TreeRestore>, Error> {
+) -> Result<Option<TreeRestore>> {
     if !record.is_complete {
         contents.observer.warn(&format!(
             "the tree {} is left out: the backup was taken while it was imported or deleted",
@@ -111,7 +111,7 @@ async fn finish(
     restore: Option<TreeRestore>,
     manifest: &BackupManifest,
     revisions: &RevisionPlan,
-) -> Result<(), Error> {
+) -> Result<()> {
     let Some(TreeRestore { tree, mut loader, retention_ms, .. }) = restore else { return Ok(()) };
     // This fails if another load has taken over, whose tree must not be raised.
     loader.flush().await?;

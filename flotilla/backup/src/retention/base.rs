@@ -1,7 +1,7 @@
 //! The earlier backup on which an incremental backup builds.
 
 use crate::check::verify_backups;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::manifest::{BaseBackupRef, CHAIN_MAX, StoredBackup};
 use crate::observer::Observer;
 use crate::store::address::bucket_name;
@@ -21,7 +21,7 @@ impl BaseBackup {
     ///
     /// # Errors
     /// If it or an ancestor is missing.
-    pub(crate) fn open_user_specified(folder: &BackupPath) -> Result<Self, Error> {
+    pub(crate) fn open_user_specified(folder: &BackupPath) -> Result<Self> {
         let base = StoredBackup::open_backup(folder)?;
         if base.manifest.point.is_some() {
             let why = "is a restore point, which its retention rule will remove: --since must name a backup";
@@ -47,7 +47,7 @@ impl BaseBackup {
         shards: u32,
         with_packs: bool,
         observer: &dyn Observer,
-    ) -> Result<Option<Self>, Error> {
+    ) -> Result<Option<Self>> {
         let folder = self.chain[0].folder.display();
         let refusal = |why| Error::Invalid(format!("{why}: make a whole one"));
         let (why, fail): (String, fn(String) -> Error) = match &self.chain[0].manifest {
@@ -71,14 +71,13 @@ impl BaseBackup {
     ///
     /// # Errors
     /// If the base no longer exists.
-    pub(crate) fn sibling_reference(&self) -> Result<BaseBackupRef, Error> {
+    pub(crate) fn sibling_reference(&self) -> Result<BaseBackupRef> {
         let last = &self.chain[0];
         if last.folder.is_remote() {
             return Ok(last.sibling_reference());
         }
         // The user may have named it through a link, such as `latest`.
-        let real =
-            last.folder.address.canonicalize().map_err(|error| last.folder.io_failure("find", error))?;
+        let real = last.folder.address.canonicalize().map_err(last.folder.cannot("find"))?;
         let folder = real.file_name().unwrap_or_default().into();
         Ok(BaseBackupRef { id: last.manifest.id.clone(), folder })
     }
@@ -86,7 +85,7 @@ impl BaseBackup {
 
 /// The path of the base `since` for a new backup in the folder `parent`. The two must be siblings, because a deletion looks only
 /// there for backups that need its target.
-pub(crate) fn locate_base(since: &Path, parent: &BackupPath) -> Result<BackupPath, Error> {
+pub(crate) fn locate_base(since: &Path, parent: &BackupPath) -> Result<BackupPath> {
     let base = parent.with_address(since);
     let is_sibling = match (bucket_name(since)?, &parent.bucket) {
         (None, None) => match since.canonicalize() {

@@ -6,58 +6,37 @@ use crate::observer::Observer;
 use std::collections::HashMap;
 use std::path::PathBuf;
 
-/// How much of a backup is read.
-#[derive(Clone, Copy)]
-pub(crate) enum VerificationDepth {
-    FileNames,
-    Checksums,
-}
-
 /// See the module.
 pub(crate) struct ChainVerifier<'a> {
-    observer: &'a dyn Observer,
-    depth: VerificationDepth,
+    /// Follows the reading of files. `None` reads only manifests.
+    reader: Option<&'a dyn Observer>,
     /// By a backup's folder, and whether its packs were included.
     verdicts: HashMap<(PathBuf, bool), bool>,
 }
 
 impl<'a> ChainVerifier<'a> {
-    pub(crate) fn new(depth: VerificationDepth, observer: &'a dyn Observer) -> Self {
-        Self { observer, depth, verdicts: HashMap::new() }
+    pub(crate) fn new(reader: Option<&'a dyn Observer>) -> Self {
+        Self { reader, verdicts: HashMap::new() }
     }
 
     /// Whether `backup` and all that it builds on are intact. One that cannot be read at present is not.
     pub(crate) async fn is_intact(&mut self, backup: &StoredBackup) -> bool {
         let (chain, None) = backup.clone().available_chain() else { return false };
+        let Some(observer) = self.reader else { return true };
         let with_packs = backup.manifest.needs_packs();
-        for link in &chain {
-            let key = (link.folder.address.clone(), with_packs);
-            let is_intact = match self.verdicts.get(&key) {
-                Some(verdict) => *verdict,
-                None => self.verify_link(link, with_packs).await,
-            };
-            self.verdicts.insert(key, is_intact);
-            if !is_intact {
+        for link in chain.chunks(1) {
+            let key = (link[0].folder.address.clone(), with_packs);
+            if !self.verdicts.contains_key(&key) {
+                let damage = verify_backups(link, with_packs, observer).await.err();
+                damage
+                    .iter()
+                    .for_each(|why| observer.warn(&format!("a backup does not count towards --keep: {why}")));
+                self.verdicts.insert(key.clone(), damage.is_none());
+            }
+            if !self.verdicts[&key] {
                 return false;
             }
         }
         true
-    }
-
-    async fn verify_link(&self, link: &StoredBackup, with_packs: bool) -> bool {
-        match self.depth {
-            VerificationDepth::FileNames => {
-                let packs = link.manifest.pack_names().filter(|_| with_packs);
-                link.folder.has_files(link.manifest.parts.iter().chain(packs))
-            }
-            VerificationDepth::Checksums => {
-                verify_backups(std::slice::from_ref(link), with_packs, self.observer)
-                    .await
-                    .inspect_err(|why| {
-                        self.observer.warn(&format!("a backup does not count towards --keep: {why}"))
-                    })
-                    .is_ok()
-            }
-        }
     }
 }

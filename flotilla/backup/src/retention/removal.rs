@@ -1,36 +1,34 @@
 //! Removes one backup, for `flotilla backup delete` and for `--keep`. An interruption leaves nothing that passes for a backup.
 
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::manifest::{SEALED_MANIFEST, SUMS, StoredBackup};
-use crate::store::path::{BackupPath, MANIFEST};
+use crate::store::path::{BackupPath, MANIFEST, ignore_absence, is_absent};
 use crate::store::point_name::{PointName, group_generations};
 use crate::store::s3::S3Folder;
 use common::btree::CollectBTree;
-use std::fs::File;
-use std::io::{self, ErrorKind};
+use std::io::{self};
 use std::path::PathBuf;
 
 /// Suffix of a backup that is being removed; its name also starts with a dot.
 pub(crate) const REMOVED: &str = ".removed";
 
 /// Deletes the backup in `folder`, or all generations of a restore point. An encrypted one needs no passphrase.
-pub fn delete_backup(folder: &BackupPath) -> Result<(), Error> {
+pub fn delete_backup(folder: &BackupPath) -> Result<()> {
     let Some(name) = folder.point_name() else { return delete_folder(folder) };
     let parent = folder.parent();
-    let entries = parent.entry_names().map_err(|error| parent.io_failure("list", error))?;
-    let generations = group_generations(&entries).remove(&name.key).unwrap_or_else(|| vec![name]);
+    let generations = group_generations(&parent.list()?).remove(&name.key).unwrap_or_else(|| vec![name]);
     let paths = generations.iter().rev().map(|name| parent.join(name.to_string()));
     let finished = Vec::from_iter(paths.filter(|path| !lacks_file(path, MANIFEST)));
     if finished.is_empty() { delete_folder(folder) } else { finished.iter().try_for_each(delete_folder) }
 }
 
-fn delete_folder(folder: &BackupPath) -> Result<(), Error> {
+fn delete_folder(folder: &BackupPath) -> Result<()> {
     // A trailing slash would hide a link.
     let plain_path = folder.address.components().as_path();
     if folder.bucket.is_none() && (plain_path.file_name().is_none() || plain_path.is_symlink()) {
         return Err(folder.io_failure("delete", "name the folder itself, not a link to it"));
     }
-    finish_interrupted_removal(folder).map_err(|error| folder.io_failure("delete", error))?;
+    finish_interrupted_removal(folder).map_err(folder.cannot("delete"))?;
     if lacks_file(folder, MANIFEST) {
         return Err(Error::Missing(format!("there is no backup in {}", folder.display())));
     }
@@ -44,21 +42,11 @@ fn delete_folder(folder: &BackupPath) -> Result<(), Error> {
 
 /// Removes a backup if no other command is reading it and `check` agrees, and returns whether it did. The lock is tested before
 /// `check`, because an incremental backup holds its base until it becomes visible itself.
-pub(crate) fn remove_if(
-    backup: &StoredBackup,
-    check: impl FnOnce() -> Result<bool, Error>,
-) -> Result<bool, Error> {
+pub(crate) fn remove_if(backup: &StoredBackup, check: impl FnOnce() -> Result<bool>) -> Result<bool> {
     let failure = |error: io::Error| backup.folder.io_failure("delete", error);
     if let Some(remote) = backup.folder.s3_folder() {
-        // Only the readers of points look for a remover's lock: those of other backups may be of an earlier release.
-        if backup.folder.point_name().is_some() {
-            let Some(lock) = remote.lock_to_remove().map_err(failure)? else { return Ok(false) };
-            return if check()? { lock.remove_backup().map(|()| true).map_err(failure) } else { Ok(false) };
-        }
-        if remote.is_locked().map_err(failure)? || !check()? {
-            return Ok(false);
-        }
-        return remote.remove_unless_locked().map_err(failure);
+        let Some(lock) = remote.lock_to_remove().map_err(failure)? else { return Ok(false) };
+        return if check()? { lock.remove_backup().map(|()| true).map_err(failure) } else { Ok(false) };
     }
     let Some(_lock) = backup.lock_to_remove().map_err(failure)? else { return Ok(false) };
     if !check()? {
@@ -67,27 +55,17 @@ pub(crate) fn remove_if(
     let aside = path_during_removal(&backup.folder);
     std::fs::rename(&backup.folder.address, &aside).map_err(failure)?;
     // After a power failure, the backup must not come back without its files or its base.
-    File::open(backup.folder.parent().address).and_then(|parent| parent.sync_all()).map_err(failure)?;
+    backup.folder.sync_parent().map_err(failure)?;
     ignore_absence(std::fs::remove_dir_all(&aside)).map_err(failure)?;
     Ok(true)
 }
 
-/// Whether the error proves that a path does not exist.
-pub(crate) fn is_absent(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
-}
-
-/// Counts a removal as done if the path was gone already.
-pub(crate) fn ignore_absence(removal: io::Result<()>) -> io::Result<()> {
-    removal.or_else(|error| if is_absent(&error) { Ok(()) } else { Err(error) })
-}
-
-fn lacks_file(folder: &BackupPath, name: &str) -> bool {
+pub(super) fn lacks_file(folder: &BackupPath, name: &str) -> bool {
     folder.join(name).read_plain_file().is_err_and(|error| is_absent(&error))
 }
 
 fn path_during_removal(folder: &BackupPath) -> PathBuf {
-    folder.parent().address.join(format!(".{}{REMOVED}", folder.file_name()))
+    folder.marker(REMOVED).address
 }
 
 fn finish_interrupted_removal(folder: &BackupPath) -> io::Result<()> {
@@ -97,10 +75,10 @@ fn finish_interrupted_removal(folder: &BackupPath) -> io::Result<()> {
     }
 }
 
-fn check_has_only_own_files(StoredBackup { folder, manifest, .. }: &StoredBackup) -> Result<(), Error> {
+fn check_has_only_own_files(StoredBackup { folder, manifest, .. }: &StoredBackup) -> Result<()> {
     let data = manifest.data_file_names().map(String::as_str);
     let own = data.chain([MANIFEST, SEALED_MANIFEST, SUMS]).collect_set();
-    let names = folder.entry_names().map_err(|error| folder.io_failure("list", error))?;
+    let names = folder.list()?;
     match names.iter().find(|name| !own.contains(name.as_str()) && !S3Folder::is_lock_name(name)) {
         Some(name) => Err(folder.io_failure("delete", format!("{name:?} is not part of the backup"))),
         None => Ok(()),
@@ -108,9 +86,9 @@ fn check_has_only_own_files(StoredBackup { folder, manifest, .. }: &StoredBackup
 }
 
 /// Fails if a backup beside `base` builds on it, or cannot be read.
-fn check_is_no_base(base: &StoredBackup) -> Result<(), Error> {
+fn check_is_no_base(base: &StoredBackup) -> Result<()> {
     let parent = base.folder.parent();
-    let names = parent.entry_names().map_err(|error| parent.io_failure("list", error))?;
+    let names = parent.list()?;
     // Only root may read the `lost+found` of a backup disk.
     let is_leftover = |name: &str| name == "lost+found" || (name.starts_with('.') && name.ends_with(REMOVED));
     // Restore points build only on each other.
@@ -167,7 +145,7 @@ mod tests {
         reader.unlock().unwrap();
         delete_backup(&next).unwrap();
         delete_backup(&full).unwrap();
-        assert!(full.parent().entry_names().unwrap().is_empty());
+        assert!(full.parent().list().unwrap().is_empty());
     }
 
     /// Other folders, links, a user's files and the possible base of a damaged backup stay.
@@ -192,6 +170,6 @@ mod tests {
         std::fs::rename(&next.address, path_during_removal(&next)).unwrap();
         delete_backup(&full).unwrap();
         assert!(matches!(delete_backup(&next), Err(Error::Missing(_))));
-        assert!(full.parent().entry_names().unwrap().is_empty());
+        assert!(full.parent().list().unwrap().is_empty());
     }
 }

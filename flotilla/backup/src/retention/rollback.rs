@@ -3,7 +3,7 @@
 //! A shard's revision never falls, whether keys are deleted or the shard moves or is given up. No clock takes part. But new writes
 //! raise the revisions until the rollback no longer shows, so a backup that was found ahead is *pinned*: `--keep` never removes it.
 
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::manifest::{BackupManifest, StoredBackup};
 
 /// For people only: the name of a pin counts, whatever it holds.
@@ -13,24 +13,18 @@ const PIN_TEXT: &str =
 /// The suffix of a pin; its name also starts with a dot.
 pub(crate) const PINNED: &str = ".pinned";
 
-/// The name of the file beside `backup` that pins it.
-pub(crate) fn pin_name(backup: &StoredBackup) -> String {
-    format!(".{}{PINNED}", backup.folder_name())
-}
-
 /// Fails if some of the `earlier` backups have writes that the `snapshot` lacks, and pins those. They were complete before the
 /// snapshot began, and the newest comes first.
 pub(crate) fn check_not_rolled_back<'a>(
     snapshot: &BackupManifest,
     earlier: impl Iterator<Item = &'a StoredBackup>,
-) -> Result<(), Error> {
+) -> Result<()> {
     let mut newest = None;
     for backup in earlier {
         if let Some(revisions) = revision_ahead(&backup.manifest, snapshot)
             && backup.has_intact_manifest()
         {
-            let pin = backup.folder.parent().join(pin_name(backup));
-            pin.write_plain_file(PIN_TEXT).map_err(|error| pin.io_failure("write", error))?;
+            backup.folder.marker(PINNED).write_plain_file(PIN_TEXT)?;
             newest = newest.or(Some((backup, revisions)));
         }
     }

@@ -7,7 +7,7 @@ use crate::format::parts::PartChecksum;
 use crate::observer::Silent;
 use crate::retention::rollback::check_not_rolled_back;
 use crate::store::stream::write_file;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 impl DatedBackupsFolder<'_> {
     fn prune(&self, made: &Path) -> Result<(), Error> {
@@ -63,7 +63,8 @@ fn newest(folder: &Path) -> String {
         .expect("a folder")
         .last()
         .expect("a backup")
-        .folder_name()
+        .folder
+        .file_name()
 }
 
 fn put_at(position: Option<BackupOrderPosition>, folder: &Path, name: &str, since: Option<&str>) -> PathBuf {
@@ -83,9 +84,7 @@ fn put_at(position: Option<BackupOrderPosition>, folder: &Path, name: &str, sinc
 }
 
 fn names(folder: &Path) -> Vec<String> {
-    let mut names = DatedBackupsFolder::new(folder, None, &Silent).list_entry_names().expect("a folder");
-    names.reverse();
-    names
+    BackupPath::from(folder).list().expect("a folder")
 }
 
 /// The next backup builds on the latest until the chain reaches `--keep`. If the latest is damaged or lacks an ancestor, the

@@ -2,7 +2,7 @@
 
 use super::path::BackupPath;
 use super::s3::{S3Bucket, S3Endpoint};
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::observer::Observer;
 use common::path::check_local_path;
 use std::path::Path;
@@ -13,7 +13,7 @@ pub fn resolve_address<'a>(
     address: &Path,
     variable: &dyn Fn(&str) -> Option<&'a str>,
     observer: Arc<dyn Observer>,
-) -> Result<BackupPath, Error> {
+) -> Result<BackupPath> {
     let endpoint = bucket_name(address)?.map(|name| S3Endpoint::from_variables(name, variable)).transpose();
     let endpoint =
         endpoint.map_err(|why| Error::Invalid(format!("cannot use {}: {why}", address.display())))?;
@@ -24,7 +24,7 @@ pub fn resolve_address<'a>(
 }
 
 /// The bucket of an `s3://` address; `None` for a local path. Refuses whatever is not meant as the name of a folder.
-pub fn bucket_name(address: &Path) -> Result<Option<&str>, Error> {
+pub fn bucket_name(address: &Path) -> Result<Option<&str>> {
     let refuse = |why: &str| Err(Error::Invalid(why.to_owned()));
     let text = address.to_string_lossy();
     if text == "-" {

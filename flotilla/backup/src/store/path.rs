@@ -3,7 +3,7 @@
 use super::encryption::{BackupKey, FileCipher, Passphrase};
 use super::point_name::PointName;
 use super::s3::{S3Bucket, S3Folder, S3FolderLock};
-use crate::error::Error;
+use crate::error::{Error, Result};
 use bytes::Bytes;
 use common::path::parent_folder;
 use futures_util::future::{FutureExt, join_all};
@@ -63,6 +63,11 @@ impl BackupPath {
         self.address.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }
 
+    /// The hidden file or folder beside it that says something of it: `.NAME.SUFFIX`.
+    pub(crate) fn marker(&self, suffix: &str) -> Self {
+        self.parent().join(format!(".{}{suffix}", self.file_name()))
+    }
+
     /// `None` unless it is the folder of a restore point.
     pub(crate) fn point_name(&self) -> Option<PointName> {
         PointName::parse(&self.file_name())
@@ -76,6 +81,11 @@ impl BackupPath {
 
     pub(crate) fn io_failure(&self, action: &str, error: impl fmt::Display) -> Error {
         Error::on_path(action, &self.address, error)
+    }
+
+    /// [`io_failure`](Self::io_failure), for `map_err`.
+    pub(crate) fn cannot(&self, action: &str) -> impl Fn(io::Error) -> Error {
+        move |error| self.io_failure(action, error)
     }
 
     /// Backups at this path are encrypted under `passphrase`, if there is one.
@@ -126,7 +136,7 @@ impl BackupPath {
     /// `None` for a local path.
     pub(crate) fn s3_folder(&self) -> Option<S3Folder> {
         let (bucket, key) = (self.bucket.clone()?, self.object_key());
-        Some(S3Folder { bucket, prefix: if key.is_empty() { key } else { key + "/" }, manifest: MANIFEST })
+        Some(S3Folder { bucket, prefix: if key.is_empty() { key } else { key + "/" } })
     }
 
     /// Reads a small file that is never encrypted.
@@ -150,20 +160,23 @@ impl BackupPath {
     }
 
     /// Durably writes a small file that is never encrypted.
-    pub(crate) fn write_plain_file(&self, text: &'static str) -> io::Result<()> {
-        if let Some(bucket) = &self.bucket {
-            return bucket.run_blocking(bucket.put_object(&self.object_key(), text.into()));
-        }
-        std::fs::write(&self.address, text)?;
-        File::open(&self.address)?.sync_all()?;
-        File::open(parent_folder(&self.address))?.sync_all()
+    pub(crate) fn write_plain_file(&self, text: &'static str) -> Result<()> {
+        let written = match &self.bucket {
+            Some(bucket) => bucket.run_blocking(bucket.put_object(&self.object_key(), text.into())),
+            None => std::fs::write(&self.address, text)
+                .and_then(|()| File::open(&self.address)?.sync_all())
+                .and_then(|()| self.sync_parent()),
+        };
+        written.map_err(self.cannot("write"))
     }
 
-    pub(crate) fn remove_plain_file(&self) -> io::Result<()> {
-        match &self.bucket {
+    /// It may be gone already.
+    pub(crate) fn remove_plain_file(&self) -> Result<()> {
+        let removed = match &self.bucket {
             Some(bucket) => bucket.run_blocking(bucket.delete_object(&self.object_key())),
-            None => std::fs::remove_file(&self.address),
-        }
+            None => ignore_absence(std::fs::remove_file(&self.address)),
+        };
+        removed.map_err(self.cannot("delete"))
     }
 
     /// The stored size of these files of this folder.
@@ -185,8 +198,40 @@ impl BackupPath {
         }
     }
 
-    /// The names of a folder's files and subfolders.
-    pub(crate) fn entry_names(&self) -> io::Result<Vec<String>> {
+    /// Durably creates a local folder and its parents. A bucket needs none.
+    pub(crate) fn create_folder(&self) -> Result<()> {
+        if self.is_remote() || self.address.is_dir() {
+            return Ok(());
+        }
+        self.parent().create_folder()?;
+        let created = match std::fs::create_dir(&self.address) {
+            Err(error) if !self.address.is_dir() => Err(error),
+            _ => self.sync_parent(),
+        };
+        created.map_err(self.cannot("create"))
+    }
+
+    pub(crate) fn sync_parent(&self) -> io::Result<()> {
+        File::open(parent_folder(&self.address))?.sync_all()
+    }
+
+    /// The names of a folder's files and subfolders, in order.
+    pub(crate) fn list(&self) -> Result<Vec<String>> {
+        let mut names = self.entry_names().map_err(self.cannot("list"))?;
+        names.sort_unstable();
+        Ok(names)
+    }
+
+    /// The same, with none for a folder that does not exist.
+    pub(crate) fn list_if_present(&self) -> Result<Vec<String>> {
+        if !self.is_remote() && matches!(self.address.try_exists(), Ok(false)) {
+            Ok(Vec::new())
+        } else {
+            self.list()
+        }
+    }
+
+    fn entry_names(&self) -> io::Result<Vec<String>> {
         if let Some(folder) = self.s3_folder() {
             let listing = folder.list_entries()?;
             return Ok(listing.files.into_keys().chain(listing.folders).collect());
@@ -194,6 +239,16 @@ impl BackupPath {
         let names = std::fs::read_dir(&self.address)?.map(|entry| Ok(entry?.file_name().into_string().ok()));
         names.filter_map(Result::transpose).collect()
     }
+}
+
+/// Whether the error proves that a path does not exist.
+pub(crate) fn is_absent(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
+}
+
+/// Counts a removal as done if the path was gone already.
+pub(crate) fn ignore_absence(removal: io::Result<()>) -> io::Result<()> {
+    removal.or_else(|error| if is_absent(&error) { Ok(()) } else { Err(error) })
 }
 
 /// A local path without a passphrase.

@@ -8,7 +8,7 @@
 //! The number orders the points, so no clock does. Because of the tags, two writers never choose the same name, and a name never
 //! gets other contents.
 
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::random_id::random_u64;
 use jiff::Timestamp;
 use std::cmp::Reverse;
@@ -45,7 +45,7 @@ impl PointKey {
 
 impl PointName {
     /// The name of a new point.
-    pub(crate) fn new(number: u64, taken_ms: u64) -> Result<Self, Error> {
+    pub(crate) fn new(number: u64, taken_ms: u64) -> Result<Self> {
         let taken = i64::try_from(taken_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
         let taken = taken.ok_or_else(|| Error::Failed(format!("the clock is wrong: {taken_ms} ms")))?;
         Ok(Self { key: PointKey { number, taken, tag: random_u64() as u32 }, generation: 0, tag: 0 })

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// The context of an operation on the cluster at `nodes`, with this process's credentials.
 pub(crate) fn command_context(nodes: &NodesFlag, observer: impl Observer + 'static) -> Context {
-    Context { connector: Arc::new(CommandConnector(nodes.clone())), observer: Arc::new(observer) }
+    Context::new(Arc::new(CommandConnector(nodes.clone())), Arc::new(observer))
 }
 
 /// `--timeout` and `--expect`.
@@ -66,8 +66,9 @@ impl Connector for CommandConnector {
             match send_to_first_reachable(&self.args(options), &request).await.map_err(from_failure)? {
                 AdminSuccessOrRejection::Success(body) => Ok(AdminReply::Success(body)),
                 AdminSuccessOrRejection::Rejection { code, failure } => match code {
-                    Some(ProblemCode::UnknownPath) => Ok(AdminReply::UnknownRoute(from_failure(failure))),
-                    Some(ProblemCode::LevelTooLow) => Ok(AdminReply::LevelTooLow(from_failure(failure))),
+                    Some(ProblemCode::UnknownPath | ProblemCode::LevelTooLow) => {
+                        Ok(AdminReply::Unsupported(from_failure(failure)))
+                    }
                     _ => Err(from_failure(failure)),
                 },
             }

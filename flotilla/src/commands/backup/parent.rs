@@ -7,8 +7,8 @@ use rustix::process::{Signal, getpid, kill_process};
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::output::write_line;
-use std::cell::Cell;
 use std::io;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -46,7 +46,7 @@ pub(crate) struct ParentObserver {
 impl Observer for ParentObserver {
     fn begin_stage(&self, _: Stage) -> Box<dyn Progress> {
         send_to_parent(&RunnerMessage::Progress);
-        Box::new(ParentProgress { sent_at: Cell::new(Instant::now()) })
+        Box::new(ParentProgress { sent_at: Mutex::new(Instant::now()) })
     }
 
     fn warn(&self, message: &str) {
@@ -65,14 +65,15 @@ impl Observer for ParentObserver {
 }
 
 struct ParentProgress {
-    sent_at: Cell<Instant>,
+    sent_at: Mutex<Instant>,
 }
 
 impl Progress for ParentProgress {
     /// A step counts even if it wrote nothing, as most do in a comparison with the chain.
     fn advance(&self, _: u64) {
-        if self.sent_at.get().elapsed() >= PROGRESS_INTERVAL {
-            self.sent_at.set(Instant::now());
+        let mut sent_at = self.sent_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if sent_at.elapsed() >= PROGRESS_INTERVAL {
+            *sent_at = Instant::now();
             send_to_parent(&RunnerMessage::Progress);
         }
     }

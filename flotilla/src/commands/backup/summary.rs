@@ -37,7 +37,7 @@ pub(crate) fn print_summary(
 }
 
 /// All that a restore of the backup would not bring back.
-pub(super) fn describe_gaps(manifest: &BackupManifest) -> Option<String> {
+pub(crate) fn describe_gaps(manifest: &BackupManifest) -> Option<String> {
     let mut gaps = Vec::from_iter(manifest.describe_missing_keys());
     gaps.extend(manifest.damage.iter().map(ToString::to_string));
     if manifest.damage.is_some() || manifest.lost_values.is_some() {

@@ -33,7 +33,7 @@ pub(super) async fn run(args: &ListArgs) -> Result<(), Failure> {
     let context = command_context(&args.nodes, TerminalObserver::default());
     let folder = match &args.destination {
         Some(folder) => folder.clone(),
-        None => fetch_point_folder(&context).await.map_err(into_failure)?,
+        None => fetch_point_folder(&context, false).await.map_err(into_failure)?,
     };
     let points = list_points(&resolve_address(&folder)?, &*context.observer).map_err(into_failure)?;
     if points.is_empty() {

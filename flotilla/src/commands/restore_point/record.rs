@@ -5,13 +5,14 @@ use crate::commands::backup::NodeDiskArgs;
 use crate::commands::backup::parent::{ParentObserver, send_to_parent, terminate_with_parent};
 use crate::commands::backup::schedule::parse_interval_ms;
 use crate::commands::backup::storage::StorageArgs;
+use crate::commands::backup::summary::describe_gaps;
 use crate::commands::backup_error::{from_failure, into_failure};
 use crate::commands::interruption::{interruptible, run_until_signal};
 use crate::commands::observer::TerminalObserver;
 use crate::server::backup_runner::{DAMAGED_EXIT_CODE, RunnerMessage};
 use flotilla_backup::{
-    Context, Error, RecordedPoint, RecorderEvent, RecorderOptions, find_recording_folder, good_point_record,
-    probe_recorder, read_folder_retention, record_points, report_point_attempt,
+    Context, Error, RecordedPoint, RecorderEvent, RecorderOptions, find_recording_folder, probe_recorder,
+    read_folder_retention, record_points, report_point_attempt,
 };
 use serde_json::json;
 use service_cli::arguments::to_millis;
@@ -20,6 +21,7 @@ use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::format_bytes;
 use service_cli::{Failure, NodesFlag, ShutdownSignal, confirm_loss};
 use shardctrler::{BackupRecord, BackupRetention, BackupScheduleKind};
+use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -144,13 +146,16 @@ async fn record_in_foreground(
 ) -> Result<(), Failure> {
     let (attempts, output_error) = (watch::Sender::<LastAttempt>::new(None), watch::Sender::new(None));
     let (reported, mut output_failed) = (attempts.subscribe(), output_error.subscribe());
+    let gaps = RefCell::new(None);
     let recording = record_points(context, options, |event| {
         let attempt = match event {
             RecorderEvent::Recorded(point) => {
+                // A point without the signing key still counts as the last one: it undoes mistakes in its own cluster.
+                gaps.replace(describe_gaps(&point.backup.manifest));
                 if let Err(error) = print_point(&point, output) {
                     output_error.send_replace(Some(error));
                 }
-                good_point_record(options, &point)
+                point.backup.to_record(&options.folder)
             }
             RecorderEvent::Failed(error) => Err(into_failure(error).to_string()),
         };
@@ -172,10 +177,10 @@ async fn record_in_foreground(
         warn_unreported(&why);
     }
     ended?;
-    match (output_error.send_replace(None), last) {
+    match (output_error.send_replace(None), gaps.take()) {
         (Some(error), _) => Err(error.into()),
-        (None, Some(Err(damage))) => Err(Failure::Exit(DAMAGED_EXIT_CODE, damage)),
-        (None, _) => Ok(()),
+        (None, Some(gaps)) => Err(Failure::Exit(DAMAGED_EXIT_CODE, gaps)),
+        (None, None) => Ok(()),
     }
 }
 
@@ -201,13 +206,14 @@ fn warn_unreported(why: &Error) {
 }
 
 fn print_point(point: &RecordedPoint, output: OutputFormat) -> std::io::Result<()> {
+    let taken_ms = point.backup.manifest.taken_ms;
     let (taken, folder) =
-        (flotilla_backup::format_point_time(point.taken_ms), point.folder.to_string_lossy());
+        (flotilla_backup::format_point_time(taken_ms), point.backup.folder.to_string_lossy());
     let (duration_ms, pause_ms) = (to_millis(point.duration), to_millis(point.pause));
     let (changes, bytes) = (point.changes, format_bytes(point.written_bytes));
     let text = format!("{taken}: {changes} changes, {bytes} in {duration_ms} ms, {folder}");
     let json = json!({
-        "folder": folder, "taken": taken, "taken_ms": point.taken_ms, "changes": changes, "written_bytes": point.written_bytes,
+        "folder": folder, "taken": taken, "taken_ms": taken_ms, "changes": changes, "written_bytes": point.written_bytes,
         "duration_ms": duration_ms, "pause_ms": pause_ms, "is_resync": point.is_resync,
     });
     output.write_text_or_json(text, json)
@@ -215,7 +221,7 @@ fn print_point(point: &RecordedPoint, output: OutputFormat) -> std::io::Result<(
 
 fn to_message(options: &RecorderOptions, event: RecorderEvent) -> RunnerMessage {
     match event {
-        RecorderEvent::Recorded(point) => match good_point_record(options, &point) {
+        RecorderEvent::Recorded(point) => match point.backup.to_record(&options.folder) {
             Ok(BackupRecord { taken_ms, location, .. }) => RunnerMessage::Point { taken_ms, location },
             Err(damage) => RunnerMessage::Damage(damage),
         },

@@ -84,7 +84,8 @@ async fn record_attempt(mut context: RequestContext<'_>) -> Result<Response, Pro
     let PointAttemptJson { taken_ms, location, error, interval_ms, has_count, without_files } =
         controller::parse_body(&mut context).await?;
     let point = BackupRecord::new(taken_ms.min(context.server.service.majority_time_ms()), &location);
-    let (outcome, interval_ms) = (error.map_or(Ok(point), Err), (!has_count).then_some(interval_ms));
+    let outcome = error.map_or(Ok(point), Err);
+    let interval_ms = (!has_count).then_some(interval_ms);
     let change = RestorePointChange::Record { outcome, interval_ms, without_files };
     changing.send_cluster_change(ClusterChange::RestorePoints(change)).await
 }

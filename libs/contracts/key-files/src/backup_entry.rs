@@ -72,6 +72,17 @@ pub enum BackupKeyExpiry {
     Lease(u64),
 }
 
+impl BackupKeyExpiry {
+    /// The TTL with which a key returns from the backup of `taken_ms`: the time that it had left, or that of its lease.
+    pub fn ttl_ms(self, taken_ms: u64) -> Option<u64> {
+        match self {
+            Self::Forever => None,
+            Self::Until(until_ms) => Some(until_ms.saturating_sub(taken_ms)),
+            Self::Lease(ttl_ms) => Some(ttl_ms),
+        }
+    }
+}
+
 impl KeyOrSequenceValue {
     /// Whether it equals another backup's entry. An expired key may have been recreated with the same value and version; the
     /// expiry distinguishes the two.

@@ -13,6 +13,7 @@
 //! All of this runs in a command, on one thread.
 
 use crate::restore_plan::RestoreTarget;
+use bincode::{Decode, Encode};
 use bytes::Bytes;
 use chunks::Blob;
 use futures_util::TryStreamExt;
@@ -132,7 +133,7 @@ pub struct ViewRecord {
 }
 
 /// When a key or an item expires.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub enum Expiry {
     /// It stays.
     #[default]
@@ -183,7 +184,7 @@ impl ItemFilter {
 }
 
 /// What an item is to its dataset. Each class has its own names.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum ItemClass {
     /// Such as a bucket's `settings`, or a consumer group's offsets.
     Metadata,
@@ -193,7 +194,7 @@ pub enum ItemClass {
 }
 
 /// The unit that is listed, compared and restored.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Item {
     /// Its class.
     pub class: ItemClass,

@@ -26,7 +26,7 @@ fn write_pack(folder: &BackupPath, index: usize, blobs: &[u8]) -> PartChecksum {
     for &number in blobs {
         pack.append_chunk(blob(number).id, 0, &vec![number; 100_000]).unwrap();
     }
-    let bytes = std::fs::read(scratch.path().join(&pack.finish_packs().unwrap()[0].name)).unwrap();
+    let bytes = std::fs::read(scratch.path().join(&pack.finish_files().unwrap()[0].name)).unwrap();
     let name = format!("chunks-{index}");
     PartChecksum { sha256: write_file(&folder.join(&name), &bytes).unwrap(), name }
 }
@@ -43,7 +43,7 @@ fn write_backup(path: &BackupPath, base: Option<&str>, entries: &[TestEntry<'_>]
         });
         parts.append_entry(&BackupEntryOrTombstone { place, held }).unwrap();
     }
-    let parts = parts.finish_parts().unwrap();
+    let parts = parts.finish_files().unwrap();
     let packs = Vec::from_iter(
         packs.iter().enumerate().map(|(index, blobs)| write_pack(draft.folder(), index, blobs)),
     );

@@ -1,7 +1,7 @@
 //! The comparison on disk, against the one in memory.
 
 use super::*;
-use crate::datasets::kinds::{SPACE, dataset_kinds, find_kind};
+use crate::datasets::kinds::{DatasetKinds, SPACE};
 use dataset_testing::{MemoryChanges, MemoryView};
 use service_host::dataset::{Expiry, ItemFilter, Selection};
 
@@ -9,7 +9,7 @@ use service_host::dataset::{Expiry, ItemFilter, Selection};
 fn renaming_pair() -> DatasetPair {
     let [source, destination] = ["old/", "new-"]
         .map(|prefix| Selection { dataset: "billing".into(), items: ItemFilter::Prefix(prefix.into()) });
-    DatasetPair { kind: find_kind(&dataset_kinds(), SPACE).unwrap().clone(), source, destination }
+    DatasetPair { kind: DatasetKinds::all().find(SPACE).unwrap().clone(), source, destination }
 }
 
 /// Listings that outgrow memory give the model's changes, and datasets that share the file see only their own.

@@ -86,7 +86,8 @@ async fn expand(
     let set = SelectorSet { selectors: selectors.to_vec(), new_name: new_name.map(str::to_owned) };
     let name = |it: &Selection| format!("{}{}", it.dataset, escape_line(it.items.prefix()));
     let covers_files = wanted.space_names().iter().any(|space| names_blobs(space));
-    let expander = RestoreExpander { kinds, wanted, covers_files, current, observer: &Silent };
+    let expander =
+        RestoreExpander { kinds: DatasetKinds(kinds), wanted, covers_files, current, observer: &Silent };
     match expander.expand_set(&set).await {
         Ok(pairs) => {
             Vec::from_iter(pairs.iter().map(|it| format!("{}>{}", name(&it.source), name(&it.destination))))

@@ -1,28 +1,26 @@
 //! One attempt at a restore point, and the copies that stay open for the next.
 
 use super::options::{RecordedPoint, RecorderOptions};
-use super::writer::{PointDraft, PointWriter, WrittenPoint, free_recorded_changes, whole_shards};
+use super::writer::{PointDraft, PointWriter, free_recorded_changes, whole_shards};
+use crate::backup::REQUEST_TIMEOUT;
 use crate::backup::cluster_copy::{BackupClusterMetadata, ClusterCopier, ClusterSnapshot};
 use crate::backup::collection_hold::{CollectionHold, CollectionHoldPurpose};
-use crate::backup::files::{ChunkSource, omit_files};
+use crate::backup::files::ChunkSource;
 use crate::backup::group::GroupCopyDownload;
 use crate::backup::pacing::BackupPacer;
 use crate::backup::snapshot::describe_snapshot;
-use crate::backup::{REQUEST_TIMEOUT, SourceCluster};
-use crate::cluster::admin::fetch_cluster_id;
-use crate::cluster::chunk_client::ChunkClient;
+use crate::backup::source::SourceCluster;
 use crate::cluster::connector::Context;
+use crate::cluster::connector::DEFAULT_TIMEOUT;
 use crate::cluster::space_list::SpaceListFetcher;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::format::draft::check_writable;
 use crate::format::manifest::{BackupManifest, StoredBackup};
 use crate::observer::{Stage, report_liveness};
 use crate::points::folder::{NewPoint, PointFolder};
-use crate::retention::create_folders_durably;
 use client::Client;
 use futures_util::future::join_all;
 use std::cell::Cell;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -51,8 +49,8 @@ pub(super) struct PointRecorder<'a> {
 }
 
 impl<'a> PointRecorder<'a> {
-    pub(super) async fn open(context: &'a Context, options: &'a RecorderOptions) -> Result<Self, Error> {
-        let cluster_id = fetch_cluster_id(context).await?;
+    pub(super) async fn open(context: &'a Context, options: &'a RecorderOptions) -> Result<Self> {
+        let cluster_id = context.fetch_cluster_id().await?;
         let (rule, observer) = (options.retention.clone(), context.observer.clone());
         let folder =
             PointFolder::open(&options.folder, cluster_id.as_deref(), rule, options.interval, observer)?;
@@ -75,7 +73,7 @@ impl<'a> PointRecorder<'a> {
     }
 
     /// A caller that drops the future must release the copies.
-    pub(super) async fn record_point(&mut self) -> Result<RecordedPoint, Error> {
+    pub(super) async fn record_point(&mut self) -> Result<RecordedPoint> {
         let began_at = Instant::now();
         let recorded = self.try_record(began_at).await;
         self.is_retrying = recorded.is_err();
@@ -97,43 +95,29 @@ impl<'a> PointRecorder<'a> {
         self.release_copies().await;
     }
 
-    async fn try_record(&mut self, began_at: Instant) -> Result<RecordedPoint, Error> {
+    async fn try_record(&mut self, began_at: Instant) -> Result<RecordedPoint> {
         // First, so that an unreachable destination costs the cluster no pause, and the spools no space.
         let inherited = self.read_destination().await?;
-        let source = SourceCluster::connect_to_source(self.context, None).await?;
-        if self.cluster_id.is_some() && source.cluster_id != self.cluster_id {
+        let source =
+            SourceCluster::connect(self.context, DEFAULT_TIMEOUT, self.options.without_files, false).await?;
+        if self.cluster_id.is_some() && source.known.cluster_id != self.cluster_id {
             return Err(Error::Invalid(
                 "the nodes belong to another cluster than the earlier restore points: use another folder"
                     .into(),
             ));
         }
         self.client = Some(source.client.clone());
-        let chunks =
-            Arc::new(ChunkClient::new(&source.client, self.context).await?.skipping_unavailable(true));
-        let (without_files, observer) = (self.options.without_files, self.context.observer.clone());
-        let work = Box::pin(self.copy_and_write(&source, &chunks, &inherited, began_at));
-        match without_files {
-            true => work.await,
-            false => {
-                CollectionHold::run_while_held(
-                    source.client.clone(),
-                    chunks.clone(),
-                    CollectionHoldPurpose::RestorePoint,
-                    observer,
-                    work,
-                )
-                .await
-            }
-        }
+        let (context, work) = (self.context, Box::pin(self.copy_and_write(&source, &inherited, began_at)));
+        CollectionHold::run_while_held(&source, CollectionHoldPurpose::RestorePoint, context, work).await
     }
 
     /// Lists the folder. Returns the chain to build on, unless the recorder has a point of its own there.
-    async fn read_destination(&mut self) -> Result<Vec<StoredBackup>, Error> {
+    async fn read_destination(&mut self) -> Result<Vec<StoredBackup>> {
         let path = &self.options.folder;
         path.resume_after_outage();
         // On a node, a missing folder may be a missing mount, with the node's own disk below it.
-        if !path.is_remote() && self.options.node_disk.node_data.is_none() && !path.address.is_dir() {
-            create_folders_durably(&path.address).map_err(|error| path.io_failure("create", error))?;
+        if self.options.node_disk.node_data.is_none() {
+            path.create_folder()?;
         }
         // A full or read-only destination still lists. Each retry would pause writes, and soon copy the whole cluster again.
         if self.is_retrying {
@@ -155,10 +139,9 @@ impl<'a> PointRecorder<'a> {
     async fn copy_and_write(
         &mut self,
         source: &SourceCluster,
-        chunks: &ChunkClient,
         inherited: &[StoredBackup],
         began_at: Instant,
-    ) -> Result<RecordedPoint, Error> {
+    ) -> Result<RecordedPoint> {
         let base = self.writer.last_manifest().or(inherited.first().map(|base| &base.manifest));
         let (base_id, base_ms) = base.map(|base| (base.id.clone(), base.taken_ms)).unzip();
         let mut pace = BackupPacer::new(&source.client, None);
@@ -176,9 +159,8 @@ impl<'a> PointRecorder<'a> {
             &copied,
             BackupManifest {
                 shard_revisions: copied.shard_revisions(),
-                without_files: Some(self.options.without_files),
                 retention: Some(self.folder.rule.to_string()),
-                ..source.describe_cluster()
+                ..source.known.clone()
             },
         )?;
         // No copy survives a rollback.
@@ -189,12 +171,21 @@ impl<'a> PointRecorder<'a> {
         let NewPoint { draft, position, since, base_lock } = begun.ok_or_else(|| {
             Error::Failed("the last restore point was removed or damaged while the next was taken".into())
         })?;
-        let folder = draft.final_path().address.clone();
-        let draft =
-            PointDraft { draft, known: BackupManifest { point: Some(position), since, ..known }, inherited };
-        let WrittenPoint { manifest, changes, bytes, is_resync } = self
+        let draft = PointDraft {
+            draft,
+            known: BackupManifest { point: Some(position), since, ..known },
+            inherited,
+            began_at,
+            pause,
+        };
+        let recorded = self
             .writer
-            .write_point((&mut copied, ChunkSource::Cluster(chunks)), draft, pace, &*self.context.observer)
+            .write_point(
+                (&mut copied, ChunkSource::Cluster(&source.chunks)),
+                draft,
+                pace,
+                &*self.context.observer,
+            )
             .await?;
         drop(base_lock);
         self.unstored_snapshots = 0;
@@ -202,16 +193,7 @@ impl<'a> PointRecorder<'a> {
             self.context.observer.warn(&format!("the next restore point copies all groups again: {why}"));
             self.release_copies().await;
         }
-        Ok(RecordedPoint {
-            folder,
-            taken_ms: manifest.taken_ms,
-            manifest,
-            changes,
-            written_bytes: bytes,
-            duration: began_at.elapsed(),
-            pause,
-            is_resync,
-        })
+        Ok(recorded)
     }
 
     /// Brings the copies to one instant; also returns the longest pause of writes.
@@ -220,7 +202,7 @@ impl<'a> PointRecorder<'a> {
         source: &SourceCluster,
         base_ms: Option<u64>,
         pace: &mut BackupPacer,
-    ) -> Result<(BackupClusterMetadata, Duration), Error> {
+    ) -> Result<(BackupClusterMetadata, Duration)> {
         let (context, options) = (self.context, self.options);
         let progress = context.observer.begin_stage(Stage::CopyGroups);
         let (client, scratch) =
@@ -228,7 +210,7 @@ impl<'a> PointRecorder<'a> {
         let copier = ClusterCopier {
             client: &client,
             spaces: SpaceListFetcher::new(context),
-            shards: source.cluster.shards,
+            source,
             folder: &scratch,
             allows_partial: false,
             // The point names an incomplete tree, and the first point after the import has it.
@@ -236,16 +218,11 @@ impl<'a> PointRecorder<'a> {
             is_continuous: true,
             longest_pause: Cell::default(),
             progress: &*progress,
-            observer: &*context.observer,
         };
         // This ends, because a new copy always suffices.
         loop {
             let mut moment = copier.copy_groups(&mut self.copies, pace).await?;
-            moment.taken_ms =
-                date_after_base(moment.taken_ms.saturating_add_signed(source.clock_offset_ms), base_ms);
-            if options.without_files {
-                omit_files(&mut moment);
-            }
+            moment.taken_ms = date_after_base(moment.taken_ms, base_ms);
             let insufficient = self.take_insufficient_copies(&moment);
             if insufficient.is_empty() {
                 return Ok((moment, copier.longest_pause.get()));

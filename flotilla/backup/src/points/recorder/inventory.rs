@@ -4,17 +4,15 @@
 //! and not with other keys. Applying a change twice is harmless, so a point that has failed needs no undoing.
 
 use crate::backup::assembly::BackupEntry;
-use crate::error::Error;
-use crate::format::inventory::incomplete_tree_name;
+use crate::error::Result;
+use crate::format::inventory::InventoryKey;
 use crate::format::merge::SortedEntrySource;
-use crate::kinds::blob_owners;
 use crate::observer::Observer;
 use common::btree::CollectBTree;
 use common::sort::SortIndirect;
 use key_files::backup_entry::{EntrySortKey, KeyOrSequenceValue};
-use kvserver::SEALED_SIGNING_KEY;
 use kvserver::service::SpaceJson;
-use service_host::chunks::{self, Blob, BlobId};
+use service_host::chunks::{Blob, BlobId};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::task::coop::consume_budget;
 
@@ -35,15 +33,6 @@ pub(super) struct IncrementalInventory {
     stored_totals: (u64, u64),
     pub(super) incomplete_trees: BTreeSet<String>,
     pub(super) sealed_signing_key: Option<String>,
-}
-
-/// What a key means for the inventory.
-enum InventoryKey {
-    Owner { blobs: Vec<Blob>, is_unreadable: bool },
-    BlobRecord(Blob),
-    Garbage(Vec<Blob>),
-    IncompleteTree(String),
-    SealedSigningKey(String),
 }
 
 #[derive(Default)]
@@ -82,7 +71,7 @@ impl IncrementalInventory {
         spaces: &[SpaceJson],
         mut changes: impl SortedEntrySource<Held = KeyOrSequenceValue>,
         observer: &dyn Observer,
-    ) -> Result<(), Error> {
+    ) -> Result<()> {
         let names: BTreeMap<u32, &str> =
             spaces.iter().map(|space| (space.id, space.name.as_str())).collect_map();
         while let Some(entry) = changes.next()? {
@@ -92,7 +81,7 @@ impl IncrementalInventory {
             }
             if let (Some(space), Some(KeyOrSequenceValue::Key { value, .. })) =
                 (names.get(&entry.place.space), &entry.held)
-                && let Some(new) = classify_key(space, &entry.place.key, value)
+                && let Some(new) = InventoryKey::classify(space, &entry.place.key, value)
             {
                 self.count_key(&new, Some(&entry));
                 self.keys.insert(entry.place, new);
@@ -176,8 +165,8 @@ impl IncrementalInventory {
     fn count_key(&mut self, key: &InventoryKey, entry: Option<&BackupEntry>) {
         let step: i64 = if entry.is_some() { 1 } else { -1 };
         match key {
-            InventoryKey::Owner { blobs, is_unreadable } => {
-                self.unreadable_owners += step * i64::from(*is_unreadable);
+            InventoryKey::Owner { blobs, unreadable } => {
+                self.unreadable_owners += step * i64::from(unreadable.is_some());
                 blobs.iter().for_each(|blob| self.change_blob(*blob).owners += step);
             }
             InventoryKey::Garbage(blobs) => {
@@ -204,28 +193,5 @@ impl IncrementalInventory {
             tracked.length = blob.length;
         }
         tracked
-    }
-}
-
-fn classify_key(space: &str, key: &[u8], value: &[u8]) -> Option<InventoryKey> {
-    match space {
-        chunks::SPACE => chunks::parse_blob_record(key, value)
-            .map(InventoryKey::BlobRecord)
-            .or_else(|| chunks::parse_garbage_record(key, value).map(InventoryKey::Garbage)),
-        access::SPACE if key == SEALED_SIGNING_KEY.as_bytes() => {
-            Some(InventoryKey::SealedSigningKey(String::from_utf8_lossy(value).into_owned()))
-        }
-        trees::SPACE => incomplete_tree_name(key, value).map(InventoryKey::IncompleteTree),
-        _ => {
-            let (mut blobs, mut is_unreadable) = (Vec::new(), false);
-            for kind in blob_owners(space) {
-                match kind.blobs_of(key, value) {
-                    Ok(owned) => blobs.extend(owned),
-                    Err(_) => is_unreadable = true,
-                }
-            }
-            blobs.shrink_to_fit();
-            (is_unreadable || !blobs.is_empty()).then_some(InventoryKey::Owner { blobs, is_unreadable })
-        }
     }
 }

@@ -5,7 +5,7 @@ use super::options::{RecordedPoint, RecorderEvent, RecorderOptions};
 use super::record_points;
 use crate::backup::node_disk::NodeDisk;
 use crate::cluster::connector::{AdminCall, AdminOptions, AdminReply, Connector, Context};
-use crate::error::Error;
+use crate::error::Result;
 use crate::format::manifest::{StoredBackup, merge_chain};
 use crate::format::merge::SortedEntrySource;
 use crate::observer::Silent;
@@ -27,11 +27,11 @@ use test_support::{TEST_TIMEOUT, in_time};
 struct SingleNodeConnector(String);
 
 impl Connector for SingleNodeConnector {
-    fn client_config(&self, _: Duration) -> Result<client::Config, Error> {
+    fn client_config(&self, _: Duration) -> Result<client::Config> {
         Ok(client::Config { seeds: vec![self.0.clone()], ..client::Config::default() })
     }
 
-    fn connect(&self, _: Duration) -> LocalBoxFuture<'_, Result<Client, Error>> {
+    fn connect(&self, _: Duration) -> LocalBoxFuture<'_, Result<Client>> {
         Box::pin(async move { Ok(Client::connect([self.0.as_str()]).await?.with_deadline(TEST_TIMEOUT)?) })
     }
 
@@ -48,7 +48,7 @@ impl Connector for SingleNodeConnector {
         &'a self,
         _: &'a AdminOptions,
         call: &'a AdminCall,
-    ) -> LocalBoxFuture<'a, Result<AdminReply, Error>> {
+    ) -> LocalBoxFuture<'a, Result<AdminReply>> {
         Box::pin(async move {
             assert_eq!(call.method, reqwest::Method::GET);
             // This node has no pauses. A recorder heeds this one only while a restore is unfinished.
@@ -63,7 +63,7 @@ impl Connector for SingleNodeConnector {
         })
     }
 
-    fn fetch_latest_epoch<'a>(&'a self, _: &'a AdminOptions) -> LocalBoxFuture<'a, Result<u64, Error>> {
+    fn fetch_latest_epoch<'a>(&'a self, _: &'a AdminOptions) -> LocalBoxFuture<'a, Result<u64>> {
         Box::pin(std::future::ready(Ok(0)))
     }
 }
@@ -81,12 +81,13 @@ async fn start_node(folder: &Path) -> (EmbeddedNode, Context, RecorderOptions) {
         without_files: false,
         node_disk: NodeDisk::default(),
     };
-    (node, Context { connector: Arc::new(SingleNodeConnector(address)), observer: Arc::new(Silent) }, options)
+    (node, Context::new(Arc::new(SingleNodeConnector(address)), Arc::new(Silent)), options)
 }
 
 /// Those of the default space.
 fn keys_of(point: &RecordedPoint) -> Vec<String> {
-    let chain = StoredBackup::open_backup(point.folder.as_path()).unwrap().lock_with_ancestors().unwrap();
+    let chain =
+        StoredBackup::open_backup(point.backup.folder.as_path()).unwrap().lock_with_ancestors().unwrap();
     let mut entries = merge_chain(&chain).unwrap();
     let live =
         std::iter::from_fn(|| entries.next().unwrap()).filter(|it| it.held.is_some() && it.place.space == 0);
@@ -169,7 +170,7 @@ async fn recorders_build_only_on_points_that_exist() {
         let point = recorders[round % 2].record_point().await.unwrap();
         assert_eq!((keys_of(&point).len(), point.is_resync), (round + 2, matches!(round, 0 | 1 | 5)));
         if round == 3 {
-            fs::remove_dir_all(&point.folder).unwrap();
+            fs::remove_dir_all(&point.backup.folder).unwrap();
         }
     }
 }
@@ -236,7 +237,7 @@ async fn pending_changes_are_dropped_at_their_bound() {
         fs::remove_file(&place).unwrap();
         fs::rename(&away, &place).unwrap();
         let point = recorder.record_point().await.unwrap();
-        assert!(point.is_resync && point.manifest.since.is_some());
+        assert!(point.is_resync && point.backup.manifest.since.is_some());
         assert!(keys_of(&point) == names);
     }
 }

@@ -1,11 +1,10 @@
 //! What a recorder is told, and what it reports.
 
 use crate::backup::node_disk::NodeDisk;
-use crate::error::Error;
-use crate::format::manifest::BackupManifest;
+use crate::error::{Error, Result};
+use crate::report::BackupReport;
 use crate::store::path::BackupPath;
 use shardctrler::BackupRetention;
-use std::path::PathBuf;
 use std::time::Duration;
 
 /// Where and how often to record restore points.
@@ -27,10 +26,7 @@ pub struct RecorderOptions {
 
 impl RecorderOptions {
     /// Runs `work`, and drops it if the node's disk runs short and holds the points or their temporary files.
-    pub(crate) async fn run_while_room<T>(
-        &self,
-        work: impl Future<Output = Result<T, Error>>,
-    ) -> Result<T, Error> {
+    pub(crate) async fn run_while_room<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         let data = self
             .node_disk
             .data_beside(&[self.folder.scratch_folder().as_path(), self.folder.address.as_path()]);
@@ -50,12 +46,8 @@ pub enum RecorderEvent {
 /// A new restore point, and what it cost.
 #[derive(Debug)]
 pub struct RecordedPoint {
-    /// Its address.
-    pub folder: PathBuf,
-    /// Its manifest.
-    pub manifest: BackupManifest,
-    /// Its time, in milliseconds since 1970.
-    pub taken_ms: u64,
+    /// The point itself.
+    pub backup: BackupReport,
     /// Its entries and tombstones.
     pub changes: u64,
     /// The size of these and of its chunks, before compression.

@@ -1,6 +1,7 @@
 //! A model test on real state machines: each point's chain holds what a full backup of the same instant holds.
 
-use super::writer::{PointDraft, PointWriter, WrittenPoint, free_recorded_changes};
+use super::options::RecordedPoint;
+use super::writer::{PointDraft, PointWriter, free_recorded_changes};
 use crate::backup::assembly::BackupEntry;
 use crate::backup::cluster_copy::{BackupClusterMetadata, ClusterSnapshot, shard_owners};
 use crate::backup::files::ChunkSource;
@@ -8,7 +9,7 @@ use crate::backup::group::PartialGroupSnapshot;
 use crate::backup::pacing::BackupPacer;
 use crate::backup::snapshot::{describe_snapshot, write_snapshot};
 use crate::backup::tests::{BORN_MS, SHARDS, TestGroupPair, move_command};
-use crate::error::Error;
+use crate::error::Result;
 use crate::format::draft::PartialBackupGuard;
 use crate::format::manifest::{BackupManifest, StoredBackup, merge_chain};
 use crate::format::merge::SortedEntrySource;
@@ -195,7 +196,7 @@ impl RecordedCluster {
         }
     }
 
-    async fn record(&mut self, fails_to_commit: bool) -> Result<WrittenPoint, Error> {
+    async fn record(&mut self, fails_to_commit: bool) -> Result<RecordedPoint> {
         self.groups.advance_time();
         while self.fetch_chunks(300) {}
         let place = self.folder.path().join(format!("p{}", self.groups.index));
@@ -208,7 +209,13 @@ impl RecordedCluster {
         let since = self.chain.first().map(StoredBackup::sibling_reference);
         let known = describe_snapshot(&copied, BackupManifest { since, ..BackupManifest::default() })?;
         let inherited = if self.writer.last_manifest().is_none() { &self.chain[..] } else { &[] };
-        let draft = PointDraft { draft, known, inherited };
+        let draft = PointDraft {
+            draft,
+            known,
+            inherited,
+            began_at: tokio::time::Instant::now(),
+            pause: Default::default(),
+        };
         let point = self
             .writer
             .write_point((&mut copied, NO_CHUNKS), draft, BackupPacer::unlimited(), &Silent)
@@ -241,7 +248,7 @@ impl RecordedCluster {
         StoredBackup::open_backup(place).unwrap()
     }
 
-    async fn record_and_compare(&mut self, case: &str) -> WrittenPoint {
+    async fn record_and_compare(&mut self, case: &str) -> RecordedPoint {
         let point = self.record(false).await.unwrap();
         let full = [self.take_full_backup(&self.folder.path().join(format!("f{}", self.groups.index))).await];
         let (found, expected) = (live_entries(&self.chain), live_entries(&full));
@@ -254,7 +261,7 @@ impl RecordedCluster {
         }
         assert_eq!(found.len(), expected.len(), "{case}");
         let summary = |of: &BackupManifest| (of.file_bytes(), of.damage.clone(), of.missing_trees.clone());
-        let (found, expected) = (&point.manifest, &full[0].manifest);
+        let (found, expected) = (&point.backup.manifest, &full[0].manifest);
         assert_eq!(summary(found), summary(expected), "{case}");
         assert!(
             found.has_estimated_totals || (found.keys, found.bytes) == (expected.keys, expected.bytes),
@@ -284,8 +291,8 @@ async fn every_point_equals_a_full_backup() {
             let point = cluster.record_and_compare(&format!("seed {seed}, round {round}")).await;
             resyncs += u32::from(point.is_resync);
             deltas += u32::from(!point.is_resync);
-            with_files += u32::from(point.manifest.damage.is_some_and(|damage| damage.items > 0));
-            with_trees += u32::from(!point.manifest.tree_revisions.is_empty());
+            with_files += u32::from(point.backup.manifest.damage.is_some_and(|damage| damage.items > 0));
+            with_trees += u32::from(!point.backup.manifest.tree_revisions.is_empty());
         }
     }
     let covered = [resyncs, deltas, with_files, with_trees];
@@ -301,14 +308,17 @@ async fn a_point_costs_only_its_changes() {
     cluster.restart_copy(0);
     let resync = cluster.record(false).await.unwrap();
     assert_eq!((resync.is_resync, resync.changes), (true, 0));
-    assert_eq!((resync.manifest.keys, resync.manifest.bytes), (full.manifest.keys, full.manifest.bytes));
+    assert_eq!(
+        (resync.backup.manifest.keys, resync.backup.manifest.bytes),
+        (full.backup.manifest.keys, full.backup.manifest.bytes)
+    );
     std::fs::remove_file(cluster.chain[1].folder.address.join("part-00001.gz")).unwrap();
     (0..100).for_each(|_| cluster.set_key(SpaceId::DEFAULT, b"hot", Some(&b"v"[..]), KeyExpiry::Forever));
     for changes in [1, 0] {
         let point = cluster.record(false).await.unwrap();
         assert_eq!(
-            (point.is_resync, point.changes, point.manifest.keys),
-            (false, changes, full.manifest.keys + 1)
+            (point.is_resync, point.changes, point.backup.manifest.keys),
+            (false, changes, full.backup.manifest.keys + 1)
         );
     }
 }
@@ -357,7 +367,7 @@ async fn a_replaced_long_value_leaves_no_tails() {
         upload: 1,
         parts: staged.len().div_ceil(trees::PART_BYTES) as u8,
     });
-    assert!(cluster.record_and_compare("long").await.bytes > value.len() as u64);
+    assert!(cluster.record_and_compare("long").await.written_bytes > value.len() as u64);
     cluster.run_in_tree(&TreeCommand::Transaction(vec![Instruction::Put {
         key: b"k",
         value: b"v",
@@ -371,7 +381,7 @@ async fn a_replaced_long_value_leaves_no_tails() {
 async fn a_clock_step_renews_the_deadlines() {
     let mut cluster = RecordedCluster::new(4);
     cluster.set_key(SpaceId::DEFAULT, b"k", Some(&b"v"[..]), KeyExpiry::For(60_000));
-    let taken_ms = cluster.record(false).await.unwrap().manifest.taken_ms;
+    let taken_ms = cluster.record(false).await.unwrap().backup.manifest.taken_ms;
     for (step_ms, expected) in [(1_000, 0), (3_600_000, 1)] {
         assert_eq!(
             cluster.copies.iter().filter(|copy| copy.needs_new_copy(&[], taken_ms + step_ms)).count(),
@@ -424,7 +434,7 @@ fn evicting_a_continuous_copy_frees_its_changes() {
 #[tokio::test]
 async fn a_point_never_hides_a_missing_chunk() {
     let (mut cluster, owner) = (RecordedCluster::new(6), b"data/1/{0}/entry/0");
-    assert_eq!(cluster.record_and_compare("before").await.manifest.lost_chunks(), 0);
+    assert_eq!(cluster.record_and_compare("before").await.backup.manifest.lost_chunks(), 0);
     let blob = Blob { id: "1".repeat(32).parse().unwrap(), length: 1 };
     let entry = proto::encode(&([0_u8; 4], Some(blob), [0_u8; 4]));
     cluster.set_key(TOPICS, owner, Some(&entry[..]), KeyExpiry::Forever);
@@ -432,8 +442,8 @@ async fn a_point_never_hides_a_missing_chunk() {
         if restarts {
             cluster.restart_recorder();
         }
-        assert_eq!(cluster.record_and_compare("owned").await.manifest.lost_chunks(), 1);
+        assert_eq!(cluster.record_and_compare("owned").await.backup.manifest.lost_chunks(), 1);
     }
     cluster.set_key(TOPICS, owner, None, KeyExpiry::Forever);
-    assert!(cluster.record_and_compare("deleted").await.manifest.damage.is_none());
+    assert!(cluster.record_and_compare("deleted").await.backup.manifest.damage.is_none());
 }

@@ -5,6 +5,7 @@
 
 use super::inventory::IncrementalInventory;
 use super::lost_chunks::LostChunkProber;
+use super::options::RecordedPoint;
 use crate::backup::assembly::{
     ClusterDataTotals, ClusterSnapshotEntryIter, EntryFilter, WrittenEntries, write_difference,
 };
@@ -12,20 +13,22 @@ use crate::backup::cluster_copy::{BackupClusterMetadata, ClusterSnapshot};
 use crate::backup::files::{ChunkSource, copy_chunks};
 use crate::backup::group::PartialGroupSnapshot;
 use crate::backup::pacing::BackupPacer;
-use crate::backup::snapshot::{DraftContents, commit_contents, find_damage};
-use crate::error::Error;
+use crate::backup::snapshot::{commit_contents, find_damage};
+use crate::error::Result;
 use crate::format::damage::{BackupDamage, ChunkSet};
 use crate::format::draft::PartialBackupGuard;
 use crate::format::inventory::BackupInventory;
-use crate::format::manifest::{BackupManifest, StoredBackup, merge_chain};
+use crate::format::manifest::{BackupManifest, StoredBackup};
 use crate::format::parts::PartChecksum;
 use crate::format::stored_files::StoredFiles;
 use crate::observer::{Observer, Stage, report_liveness};
+use crate::report::BackupReport;
 use crate::store::path::BackupPath;
 use key_files::backup_entry::EntrySortKey;
 use proto::{GroupKnownSpaces, ShardId, SpaceId, SpaceLookupStatus};
 use service_host::chunks::BlobId;
-use std::path::PathBuf;
+use std::time::Duration;
+use tokio::time::Instant;
 
 pub(super) type BorrowedSnapshot<'a> = ClusterSnapshot<&'a mut PartialGroupSnapshot>;
 
@@ -38,8 +41,7 @@ pub(super) struct PointWriter {
 }
 
 struct LastPoint {
-    folder: PathBuf,
-    manifest: BackupManifest,
+    backup: BackupReport,
     spaces: GroupKnownSpaces,
     lost_chunks: ChunkSet,
 }
@@ -51,20 +53,15 @@ pub(super) struct PointDraft<'a> {
     pub(super) known: BackupManifest,
     /// The chain on which a writer's first point builds; empty for a full point, and for later ones.
     pub(super) inherited: &'a [StoredBackup],
-}
-
-/// A point that is committed.
-pub(super) struct WrittenPoint {
-    pub(super) manifest: BackupManifest,
-    pub(super) changes: u64,
-    pub(super) bytes: u64,
-    pub(super) is_resync: bool,
+    pub(super) began_at: Instant,
+    /// The longest pause of writes for its snapshot.
+    pub(super) pause: Duration,
 }
 
 impl PointWriter {
     /// The manifest of the last point that is known to be committed.
     pub(super) fn last_manifest(&self) -> Option<&BackupManifest> {
-        self.last.as_ref().map(|last| &last.manifest)
+        self.last.as_ref().map(|last| &last.backup.manifest)
     }
 
     /// Whether `moment` includes a space that the last point left out as files, and whose keys the copies have thus forgotten.
@@ -78,10 +75,10 @@ impl PointWriter {
     pub(super) async fn write_point(
         &mut self,
         (copied, chunks): (&mut BorrowedSnapshot<'_>, ChunkSource<'_>),
-        PointDraft { draft, known, inherited }: PointDraft<'_>,
+        PointDraft { draft, known, inherited, began_at, pause }: PointDraft<'_>,
         mut pace: BackupPacer,
         observer: &dyn Observer,
-    ) -> Result<WrittenPoint, Error> {
+    ) -> Result<RecordedPoint> {
         let (entries, is_resync) =
             self.write_entries(copied, inherited, draft.folder(), &mut pace, observer).await?;
         let (recovered, mut lost_chunks) = self.probe_lost_chunks(chunks, observer).await;
@@ -93,31 +90,34 @@ impl PointWriter {
         let files = StoredFiles::new(blobs, &[]);
         let wanted_bytes = chunk_bytes(&files, &missing);
         let (packs, lost) = copy_chunks(chunks, draft.folder(), (&files, missing), pace, observer).await?;
-        let bytes = entries.bytes + wanted_bytes - chunk_bytes(&files, &lost);
+        let written_bytes = entries.bytes + wanted_bytes - chunk_bytes(&files, &lost);
         lost_chunks.extend(lost);
         let damage = self
             .describe_damage(&lost_chunks, &known, (draft.folder(), &entries.parts[..]), inherited)
             .await?;
         let has_estimated_totals = whole_shards(copied).contains(&false);
-        let contents = DraftContents {
-            totals: if has_estimated_totals { estimate_totals(copied) } else { entries.totals },
-            parts: entries.parts,
-            packs,
-            file_bytes: self.inventory.file_bytes(),
-            damage,
-            incomplete_trees: self.inventory.incomplete_trees.iter().cloned().collect(),
-            sealed_signing_key: self.inventory.sealed_signing_key.clone(),
-        };
+        let totals = if has_estimated_totals { estimate_totals(copied) } else { entries.totals };
+        let missing_trees = self.inventory.incomplete_trees.iter().cloned().collect();
         let folder = draft.final_path().address.clone();
-        let manifest = commit_contents(draft, BackupManifest { has_estimated_totals, ..known }, contents)?;
+        let manifest = commit_contents(
+            draft,
+            BackupManifest { has_estimated_totals, damage, missing_trees, ..known },
+            (totals, entries.parts),
+            (self.inventory.file_bytes(), packs),
+            self.inventory.sealed_signing_key.as_deref(),
+        )?;
         self.inventory.mark_recorded();
-        self.last = Some(LastPoint {
-            folder,
-            manifest: manifest.clone(),
-            spaces: copied.moment.spaces.clone(),
-            lost_chunks,
-        });
-        Ok(WrittenPoint { manifest, changes: entries.count, bytes, is_resync })
+        let backup = BackupReport { folder, manifest };
+        self.last =
+            Some(LastPoint { backup: backup.clone(), spaces: copied.moment.spaces.clone(), lost_chunks });
+        Ok(RecordedPoint {
+            backup,
+            changes: entries.count,
+            written_bytes,
+            duration: began_at.elapsed(),
+            pause,
+            is_resync,
+        })
     }
 
     /// Also returns whether that took more than the changes: a whole shard, or the tombstones of a dropped space.
@@ -128,7 +128,7 @@ impl PointWriter {
         folder: &BackupPath,
         pace: &mut BackupPacer,
         observer: &dyn Observer,
-    ) -> Result<(WrittenEntries, bool), Error> {
+    ) -> Result<(WrittenEntries, bool)> {
         let progress = observer.begin_stage(Stage::WriteKeys);
         let (whole, spaces, listed) =
             (whole_shards(copied), copied.moment.spaces.clone(), copied.moment.listed.clone());
@@ -185,26 +185,28 @@ impl PointWriter {
         known: &BackupManifest,
         (folder, parts): (&BackupPath, &[PartChecksum]),
         inherited: &[StoredBackup],
-    ) -> Result<Option<BackupDamage>, Error> {
+    ) -> Result<Option<BackupDamage>> {
         let has_same_owners = !lost.iter().any(|(blob, _)| self.inventory.changed_blobs.contains(blob));
         match &self.last {
             _ if lost.is_empty() => Ok(None),
-            Some(last) if has_same_owners && last.lost_chunks == *lost => Ok(last.manifest.damage.clone()),
+            Some(last) if has_same_owners && last.lost_chunks == *lost => {
+                Ok(last.backup.manifest.damage.clone())
+            }
             _ => find_damage(&known.spaces, folder, parts, &self.open_chain(inherited, folder)?, lost).await,
         }
     }
 
     /// The base's chain, through the connection of `store`.
-    fn open_chain(&self, inherited: &[StoredBackup], store: &BackupPath) -> Result<Vec<StoredBackup>, Error> {
+    fn open_chain(&self, inherited: &[StoredBackup], store: &BackupPath) -> Result<Vec<StoredBackup>> {
         match &self.last {
-            Some(last) => StoredBackup::open_backup(store.with_address(&last.folder))?.lock_with_ancestors(),
+            Some(last) => StoredBackup::open_chain(store.with_address(&last.backup.folder)),
             None => Ok(inherited.to_vec()),
         }
     }
 }
 
 /// Empties the spools of a snapshot whose point is committed. After a failure, the copies are of no use.
-pub(super) fn free_recorded_changes(copied: BorrowedSnapshot<'_>) -> Result<(), Error> {
+pub(super) fn free_recorded_changes(copied: BorrowedSnapshot<'_>) -> Result<()> {
     let ClusterSnapshot { groups, moment } = copied;
     groups
         .into_iter()
@@ -242,12 +244,11 @@ async fn find_missing_chunks(
     files: &StoredFiles,
     inherited: &[StoredBackup],
     observer: &dyn Observer,
-) -> Result<ChunkSet, Error> {
+) -> Result<ChunkSet> {
     let mut missing = files.missing_chunks().await?;
-    if let Some(base) = inherited.first().filter(|_| !missing.is_empty()) {
+    if !inherited.is_empty() && !missing.is_empty() {
         let progress = observer.begin_stage(Stage::VerifyFiles);
-        let owned =
-            BackupInventory::read(&base.manifest.spaces, merge_chain(inherited)?, observer, |_, _, _| ());
+        let owned = BackupInventory::of_chain(inherited, observer);
         let stored = StoredFiles::new(report_liveness(&*progress, owned).await?.blobs, inherited);
         let lost = report_liveness(&*progress, stored.missing_chunks()).await?;
         missing.retain(|chunk| !stored.contains(files.blob(chunk.0)) || lost.contains(chunk));

@@ -47,7 +47,7 @@ async fn a_compactor_may_die_after_any_write() {
         store.lock().unwrap().now += HOUR;
         recorder.assert_points_unchanged().await;
         ModelRecorder::new(&recorder.path, "all:1ms", 2).compact(true).await;
-        assert_eq!(recorder.path.entry_names().unwrap().len(), 1);
+        assert_eq!(recorder.path.list().unwrap().len(), 1);
         recorder.assert_points_unchanged().await;
     }
     panic!("a pass writes without end");
@@ -62,7 +62,7 @@ async fn readers_and_removers_exclude_each_other() {
     assert!(!remove_if(&point, || Ok(true)).unwrap());
     drop(reader);
     assert!(remove_if(&point, || Ok(point.clone().lock_shared().is_err())).unwrap());
-    assert!(point.lock_shared().is_err() && recorder.path.entry_names().unwrap().is_empty());
+    assert!(point.lock_shared().is_err() && recorder.path.list().unwrap().is_empty());
 }
 
 /// A remover that has slept past its lock, or may not delete, leaves the point readable.
@@ -86,7 +86,7 @@ async fn a_draft_is_not_a_point() {
     let (_store, mut recorder) = record_in_bucket("all:1h", 1).await;
     let _draft = recorder.folder.begin_point(recorder.now_ms, None).await.unwrap();
     recorder.compact(true).await;
-    assert_eq!((recorder.list().len(), recorder.path.entry_names().unwrap().len()), (1, 2));
+    assert_eq!((recorder.list().len(), recorder.path.list().unwrap().len()), (1, 2));
     assert_eq!(find_backup_at(&recorder.path, PointTime::Latest, None, &Silent).unwrap().taken_ms, START_MS);
 }
 

@@ -150,7 +150,7 @@ impl ModelRecorder {
             let place = EntrySortKey { space: place.0, key: place.1.clone(), ..EntrySortKey::default() };
             parts.append_entry(&BackupEntryOrTombstone { place, held }).unwrap();
         }
-        let (parts, packs) = (parts.finish_parts().unwrap(), packs.finish_packs().unwrap());
+        let (parts, packs) = (parts.finish_files().unwrap(), packs.finish_files().unwrap());
         let names = |files: &[PartChecksum]| Vec::from_iter(files.iter().map(|file| file.name.clone()));
         let manifest = BackupManifest {
             id: id.to_owned(),

@@ -3,7 +3,7 @@
 use crate::datasets::kinds::REDIS_DATABASE;
 use crate::datasets::ownership::ApplicationRecords;
 use crate::datasets::selector::Selector;
-use crate::error::Error;
+use crate::error::Result;
 use crate::observer::Observer;
 use crate::restore::options::RestoreOptions;
 use service_host::dataset::{DataView, ItemFilter};
@@ -14,7 +14,7 @@ pub(super) async fn warn_of_changed_applications(
     backup: &dyn DataView,
     cluster: &dyn DataView,
     observer: &dyn Observer,
-) -> Result<(), Error> {
+) -> Result<()> {
     let set = &options.selectors;
     let (before, after) = (ApplicationRecords::read(backup).await?, ApplicationRecords::read(cluster).await?);
     if let ([Selector::Dataset { kind, selection }], Some(database)) = (&set.selectors[..], &set.new_name)

@@ -8,7 +8,7 @@ use crate::datasets::compare::{Comparison, DatasetChanges};
 use crate::datasets::expansion::DatasetPair;
 use crate::datasets::kinds::BUCKET;
 use crate::datasets::space_kind::SpaceKind;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::restore::options::RestoreOptions;
 use futures_util::TryStreamExt;
 use service_host::Automation;
@@ -19,7 +19,7 @@ pub(super) async fn find_rules_to_pause(
     options: &RestoreOptions,
     comparison: &Comparison,
     backup: &dyn DataView,
-) -> Result<RestoredRules, Error> {
+) -> Result<RestoredRules> {
     let (mut rules, automations) = (RestoredRules::new(), all_automations());
     for DatasetChanges { pair, .. } in comparison.datasets.iter().filter(|it| it.counts.changes() > 0) {
         for automation in &automations {
@@ -43,7 +43,7 @@ pub(super) async fn refuse_other_deleting_rules(
     comparison: &Comparison,
     backup: &dyn DataView,
     cluster: &dyn DataView,
-) -> Result<(), Error> {
+) -> Result<()> {
     for automation in all_automations().iter().filter(|it| it.deletes_in.is_some()) {
         for changes in comparison.datasets.iter().filter(|it| it.current_contents > 0) {
             let pair = &changes.pair;
@@ -76,7 +76,7 @@ async fn read_own_rule(
     pair: &DatasetPair,
     view: &dyn DataView,
     side: &Selection,
-) -> Result<Option<String>, Error> {
+) -> Result<Option<String>> {
     if side.items != ItemFilter::All || !pair.kind.owns_space(automation.space) {
         return Ok(None);
     }
@@ -85,7 +85,7 @@ async fn read_own_rule(
     Ok(record.and_then(|it| automation.describe_rule(automation.space, &key(&pair.destination), &it.value)))
 }
 
-async fn changes_metadata(changes: &DatasetChanges) -> Result<bool, Error> {
+async fn changes_metadata(changes: &DatasetChanges) -> Result<bool> {
     let first = changes.read_changes().try_next().await?.and_then(|change| change.wanted);
     Ok(first.is_some_and(|item| item.class == ItemClass::Metadata))
 }

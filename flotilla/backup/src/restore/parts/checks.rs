@@ -4,7 +4,7 @@ use crate::datasets::backup_view::BackupView;
 use crate::datasets::compare::Comparison;
 use crate::datasets::expansion::{DatasetPair, find_datasets};
 use crate::datasets::selector::Selector;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::observer::{Observer, Stage};
 use crate::restore::options::{RestoreOptions, TREE_KIND};
 use common::terminal_escape::escape_line;
@@ -16,7 +16,7 @@ pub(super) async fn require_complete_backup(
     options: &RestoreOptions,
     backup: &BackupView,
     cluster: &dyn DataView,
-) -> Result<(), Error> {
+) -> Result<()> {
     let manifest = backup.manifest();
     let selected = find_datasets(&options.selectors, &[cluster]).await?;
     let is_missing_tree = |pair: &DatasetPair| {
@@ -37,7 +37,7 @@ pub(super) async fn require_complete_backup(
     }
 }
 
-pub(super) fn require_empty_destinations(comparison: &Comparison) -> Result<(), Error> {
+pub(super) fn require_empty_destinations(comparison: &Comparison) -> Result<()> {
     let Some(full) = comparison.datasets.iter().find(|changes| changes.current_contents > 0) else {
         return Ok(());
     };
@@ -54,7 +54,7 @@ pub(super) async fn verify_chunks(
     comparison: &Comparison,
     backup: &BackupView,
     observer: &dyn Observer,
-) -> Result<(), Error> {
+) -> Result<()> {
     let datasets = comparison.datasets.iter().filter(|dataset| dataset.pair.has_blobs());
     let total =
         datasets.clone().map(|dataset| dataset.counts.created.bytes + dataset.counts.changed.bytes).sum();

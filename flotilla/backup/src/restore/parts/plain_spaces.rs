@@ -1,13 +1,12 @@
 //! What belongs to a space beside its keys: its existence and its sequences.
 
-use crate::cluster::admin::{AdminClient, DEFAULT_TIMEOUT};
-use crate::cluster::connector::{AdminCall, Context};
+use crate::cluster::connector::Context;
 use crate::datasets::cluster_view::ClusterView;
 use crate::datasets::compare::Comparison;
 use crate::datasets::expansion::DatasetPair;
 use crate::datasets::space_kind::SpaceKind;
 use crate::datasets::space_roles::SpaceRole;
-use crate::error::Error;
+use crate::error::Result;
 use crate::format::manifest::{BackupManifest, StoredBackup};
 use crate::restore::sequences::raise_placed_sequences;
 use client::{Client, Range};
@@ -53,7 +52,7 @@ impl<'a> PlainSpaceChanges<'a> {
     }
 
     /// Raises each sequence that numbers selected keys.
-    pub(super) async fn raise_sequences(&self, chain: &[StoredBackup], client: &Client) -> Result<(), Error> {
+    pub(super) async fn raise_sequences(&self, chain: &[StoredBackup], client: &Client) -> Result<()> {
         if self.restored.is_empty() {
             return Ok(());
         }
@@ -67,12 +66,10 @@ impl<'a> PlainSpaceChanges<'a> {
     }
 
     /// Deletes the later spaces, whose keys are gone by now. `context` must be fenced.
-    pub(super) async fn delete_later_spaces(&self, client: &Client, context: &Context) -> Result<(), Error> {
+    pub(super) async fn delete_later_spaces(&self, client: &Client, context: &Context) -> Result<()> {
         for name in &self.later {
             if client.space(name).scan(Range::default()).collect(1).await?.is_empty() {
-                AdminClient::new(context, DEFAULT_TIMEOUT)
-                    .send(&AdminCall::delete(format!("/v1/spaces/{name}")))
-                    .await?;
+                context.delete_space(name).await?;
             } else {
                 context
                     .observer

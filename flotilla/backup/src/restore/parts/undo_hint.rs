@@ -4,14 +4,14 @@
 
 use crate::cluster::connector::Context;
 use crate::cluster::last_point::fetch_later_point;
-use crate::error::Error;
+use crate::error::Result;
 use crate::retention::rollback::PINNED;
 
 const NO_POINT_NOTE: &str =
     "No later restore point has the data that this replaces, so only a backup of it can undo this restore.\n";
 
 /// Names the last point, if it is later than the backup of `restored_ms`. Only the first run may ask: a later point has a part of the restore.
-pub(in crate::restore) async fn describe_undo(context: &Context, restored_ms: u64) -> Result<String, Error> {
+pub(in crate::restore) async fn describe_undo(context: &Context, restored_ms: u64) -> Result<String> {
     Ok(fetch_later_point(context, restored_ms).await?.map_or(NO_POINT_NOTE.to_owned(), |(point, location)| {
         format!(
             "To undo this restore, select the same destination with --replace from this point. If the point \

@@ -1,18 +1,17 @@
 //! The [`DatasetWriter`] of one run.
 
-use crate::cluster::connector::Context;
 use crate::cluster::space_list::fetch_latest_spaces;
 use crate::datasets::backup_view::BackupView;
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::observer::Progress;
-use crate::restore::admin_fence::fence_admin_calls;
+use crate::restore::active::ActiveRestore;
 use crate::restore::blob_copy::BlobCopier;
-use crate::restore::checkpoint::RestoreOwnershipClaim;
 use crate::restore::spaces::create_space;
 use common::btree::CollectBTree;
 use common::terminal_escape::escape_line;
 use futures_util::TryFutureExt;
 use kvserver::service::SpaceJson;
+use service_host::RestoreGap;
 use service_host::RestoreTarget;
 use service_host::chunks::Blob;
 use service_host::dataset::{DataFuture, DatasetWriter, ItemChange};
@@ -22,9 +21,8 @@ use tokio::sync::Mutex;
 
 /// See the module.
 pub(super) struct PartWriter<'a> {
-    context: &'a Context,
+    active: &'a ActiveRestore,
     backup: &'a BackupView,
-    run: &'a RestoreOwnershipClaim,
     target: RestoreTarget,
     blobs: BlobCopier<'a>,
     existing_spaces: Mutex<BTreeSet<String>>,
@@ -35,25 +33,16 @@ pub(super) struct PartWriter<'a> {
 
 impl<'a> PartWriter<'a> {
     pub(super) async fn new(
-        context: &'a Context,
+        active: &'a ActiveRestore,
         backup: &'a BackupView,
-        run: &'a RestoreOwnershipClaim,
-        target: RestoreTarget,
+        gap: RestoreGap,
         progress: Box<dyn Progress>,
-    ) -> Result<Self, Error> {
-        let spaces = fetch_latest_spaces(&target.client, context).await?;
+    ) -> Result<Self> {
+        let ActiveRestore { fenced, client, run } = active;
+        let spaces = fetch_latest_spaces(client, fenced).await?;
         let existing_spaces = Mutex::new(spaces.into_iter().map(|space| space.name).collect_set());
-        let blobs = BlobCopier::new(context, &target.client, backup);
-        Ok(Self {
-            context,
-            backup,
-            run,
-            target,
-            blobs,
-            existing_spaces,
-            progress,
-            outdated: RefCell::default(),
-        })
+        let (target, blobs) = (run.target(client, gap), BlobCopier::new(fenced, client, backup));
+        Ok(Self { active, backup, target, blobs, existing_spaces, progress, outdated: RefCell::default() })
     }
 
     /// The printable name of an item that a kind has left to a client.
@@ -61,13 +50,12 @@ impl<'a> PartWriter<'a> {
         self.outdated.take()
     }
 
-    async fn create_if_missing(&self, name: &str, source: &str) -> Result<(), Error> {
+    async fn create_if_missing(&self, name: &str, source: &str) -> Result<()> {
         let mut existing = self.existing_spaces.lock().await;
         if !existing.contains(name) {
             let rules = self.backup.manifest().spaces.iter().find(|space| space.name == source);
             let space = SpaceJson { name: name.to_owned(), ..rules.cloned().unwrap_or_default() };
-            let fenced = fence_admin_calls(self.context, self.run);
-            create_space(&fenced, &self.target.client, &space).await?;
+            create_space(&self.active.fenced, &self.target.client, &space).await?;
             existing.insert(space.name);
         }
         Ok(())
@@ -80,7 +68,7 @@ impl DatasetWriter for PartWriter<'_> {
     }
 
     fn check_ownership(&self) -> DataFuture<'_, ()> {
-        Box::pin(self.run.check_ownership().map_err(Error::into_data_error))
+        Box::pin(self.active.run.check_ownership().map_err(Error::into_data_error))
     }
 
     fn ensure_space<'a>(&'a self, name: &'a str, source: &'a str) -> DataFuture<'a, ()> {
@@ -100,6 +88,6 @@ impl DatasetWriter for PartWriter<'_> {
     }
 
     fn warn(&self, message: &str) {
-        self.context.observer.warn(message);
+        self.active.fenced.observer.warn(message);
     }
 }

@@ -1,6 +1,6 @@
 //! Writes one batch of keys, as one transaction where possible. It reads only after a condition has failed.
 
-use crate::error::Error;
+use crate::error::{Error, Result};
 use crate::restore::checkpoint::{self, superseded_error};
 use crate::restore::shortage::retry_while_full;
 use client::{Client, Code, Transaction, WritePrecondition};
@@ -39,7 +39,7 @@ pub(super) struct FencedBatchWriter {
 }
 
 impl FencedBatchWriter {
-    pub(super) async fn write_batch(&self, keys: Vec<RestoredKey>) -> Result<(), Error> {
+    pub(super) async fn write_batch(&self, keys: Vec<RestoredKey>) -> Result<()> {
         let mut pending = vec![Vec::from_iter(&keys)];
         while let Some(part) = pending.pop() {
             let mut rest = self.try_write(&part).await?;
@@ -61,7 +61,7 @@ impl FencedBatchWriter {
     }
 
     /// Returns the keys that are still to be written. A single key is never returned.
-    async fn try_write<'a>(&self, keys: &[&'a RestoredKey]) -> Result<Vec<&'a RestoredKey>, Error> {
+    async fn try_write<'a>(&self, keys: &[&'a RestoredKey]) -> Result<Vec<&'a RestoredKey>> {
         match retry_while_full(self.timeout, || self.commit(keys)).await {
             Ok(true) => return Ok(Vec::new()),
             Ok(false) => {}
@@ -85,12 +85,12 @@ impl FencedBatchWriter {
         Ok(keys.iter().zip(verdicts).filter_map(|(key, is_writable)| is_writable.then_some(*key)).collect())
     }
 
-    async fn is_writable(&self, key: &RestoredKey) -> Result<bool, Error> {
+    async fn is_writable(&self, key: &RestoredKey) -> Result<bool> {
         Ok(self.client.space(&key.space).get(&key.key).await?.is_none())
     }
 
     /// Whether the conditions held.
-    async fn commit(&self, keys: &[&RestoredKey]) -> Result<bool, Error> {
+    async fn commit(&self, keys: &[&RestoredKey]) -> Result<bool> {
         let began_at = Instant::now();
         loop {
             match self.build_transaction(keys).commit().await {
@@ -121,7 +121,7 @@ impl FencedBatchWriter {
     }
 
     /// Appends nothing until the key has its version. That changes no value, and so needs no fence.
-    async fn raise_version(&self, key: &RestoredKey) -> Result<(), Error> {
+    async fn raise_version(&self, key: &RestoredKey) -> Result<()> {
         let client = self.client.space(&key.space);
         let Some(found) = client.get(&key.key).await? else { return Ok(()) };
         for _ in found.version.0..key.version_min {

@@ -62,6 +62,10 @@ impl S3Bucket {
         Self::new(self.transport.endpoint.clone(), self.transport.observer.clone())
     }
 
+    fn signer(&self) -> (&rusty_s3::Bucket, Option<&rusty_s3::Credentials>) {
+        (&self.transport.endpoint.bucket, Some(&self.transport.endpoint.credentials))
+    }
+
     pub(super) fn warn(&self, message: &str) {
         self.transport.observer.warn(message);
     }
@@ -137,8 +141,8 @@ impl S3Bucket {
     }
 
     pub(super) async fn get_object(&self, key: &str, payload: S3Payload) -> io::Result<S3Response> {
-        let S3Endpoint { bucket, credentials, .. } = &self.transport.endpoint;
-        self.transport.send_action(bucket.get_object(Some(credentials), key), payload).await
+        let (bucket, credentials) = self.signer();
+        self.transport.send_action(bucket.get_object(credentials, key), payload).await
     }
 
     pub(crate) async fn get_uncached_object(&self, key: &str) -> io::Result<Bytes> {
@@ -170,23 +174,21 @@ impl S3Bucket {
     }
 
     pub(crate) async fn put_object(&self, key: &str, body: Bytes) -> io::Result<()> {
-        let S3Endpoint { bucket, credentials, .. } = &self.transport.endpoint;
-        self.transport
-            .send_action(bucket.put_object(Some(credentials), key), S3Payload::Body(body))
-            .await
-            .map(drop)
+        let (bucket, credentials) = self.signer();
+        self.transport.send_action(bucket.put_object(credentials, key), S3Payload::Body(body)).await.map(drop)
     }
 
     pub(crate) async fn delete_object(&self, key: &str) -> io::Result<()> {
-        let S3Endpoint { bucket, credentials, .. } = &self.transport.endpoint;
-        let action = bucket.delete_object(Some(credentials), key);
+        self.small_objects.lock().await.remove(key);
+        let (bucket, credentials) = self.signer();
+        let action = bucket.delete_object(credentials, key);
         none_if_missing(self.transport.send_action(action, S3Payload::Empty).await).map(drop)
     }
 
     /// The names are without `prefix`.
     pub(super) async fn list_prefix(&self, prefix: &str) -> io::Result<S3Listing> {
-        let S3Endpoint { bucket, credentials, .. } = &self.transport.endpoint;
-        let (mut action, mut listing) = (bucket.list_objects_v2(Some(credentials)), S3Listing::default());
+        let (bucket, credentials) = self.signer();
+        let (mut action, mut listing) = (bucket.list_objects_v2(credentials), S3Listing::default());
         action.with_prefix(prefix);
         action.with_delimiter("/");
         let name = |key: &str| {
@@ -210,8 +212,8 @@ impl S3Bucket {
 
     /// Returns the id of the new multipart upload.
     pub(super) async fn create_upload(&self, key: &str) -> io::Result<String> {
-        let S3Endpoint { bucket, credentials, .. } = &self.transport.endpoint;
-        let action = bucket.create_multipart_upload(Some(credentials), key);
+        let (bucket, credentials) = self.signer();
+        let action = bucket.create_multipart_upload(credentials, key);
         let response = self.transport.send_action(action, S3Payload::Body(Bytes::new())).await?;
         Ok(response.parse_xml(CreateMultipartUpload::parse_response)?.upload_id().to_owned())
     }
@@ -224,8 +226,8 @@ impl S3Bucket {
         number: u16,
         body: Bytes,
     ) -> io::Result<String> {
-        let S3Endpoint { bucket, credentials, .. } = &self.transport.endpoint;
-        let action = bucket.upload_part(Some(credentials), key, number, id);
+        let (bucket, credentials) = self.signer();
+        let action = bucket.upload_part(credentials, key, number, id);
         let response = self.transport.send_action(action, S3Payload::Body(body)).await?;
         let etag = response.headers.get(ETAG).and_then(|etag| etag.to_str().ok());
         etag.map(str::to_owned).ok_or_else(|| io::Error::other("the store sent no ETag for a part"))
@@ -233,16 +235,16 @@ impl S3Bucket {
 
     /// After a lost reply the upload is unknown, so that is no error: the caller must look for the object.
     pub(super) async fn complete_upload(&self, key: &str, id: &str, etags: &[String]) -> io::Result<()> {
-        let S3Endpoint { bucket, credentials, .. } = &self.transport.endpoint;
+        let (bucket, credentials) = self.signer();
         let etags = Vec::from_iter(etags.iter().map(String::as_str));
-        let action = bucket.complete_multipart_upload(Some(credentials), key, id, etags.into_iter());
+        let action = bucket.complete_multipart_upload(credentials, key, id, etags.into_iter());
         let body = S3Payload::Body(action.clone().body().into());
         none_if_missing(self.transport.send_action(action, body).await).map(drop)
     }
 
     pub(super) async fn abort_upload(&self, key: &str, id: &str) -> io::Result<()> {
-        let S3Endpoint { bucket, credentials, .. } = &self.transport.endpoint;
-        let action = bucket.abort_multipart_upload(Some(credentials), key, id);
+        let (bucket, credentials) = self.signer();
+        let action = bucket.abort_multipart_upload(credentials, key, id);
         none_if_missing(self.transport.send_action(action, S3Payload::Empty).await).map(drop)
     }
 }

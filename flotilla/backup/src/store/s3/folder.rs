@@ -6,6 +6,7 @@
 use super::bucket::{S3Bucket, S3Listing, none_if_missing};
 use super::transport::{S3Payload, header_time_ms};
 use crate::store::encryption::random_hex;
+use crate::store::path::MANIFEST;
 use bytes::Bytes;
 use reqwest::header::{DATE, LAST_MODIFIED};
 use serde::{Deserialize, Serialize};
@@ -37,8 +38,6 @@ pub(crate) struct S3Folder {
     pub(crate) bucket: Arc<S3Bucket>,
     /// Empty, or with a slash at its end.
     pub(crate) prefix: String,
-    /// The name of the object that makes it a backup.
-    pub(crate) manifest: &'static str,
 }
 
 /// The contents of a lock object.
@@ -119,7 +118,7 @@ impl S3Folder {
     pub(crate) fn remove_if_abandoned(&self) -> io::Result<()> {
         self.bucket.run_blocking(async {
             let names = self.file_names().await?;
-            let is_abandoned = self.is_unfinished(&names) && !self.has_live_lock(&names).await?;
+            let is_abandoned = Self::is_unfinished(&names) && !self.has_live_lock(&names).await?;
             if is_abandoned { self.remove_files(&names).await } else { Ok(()) }
         })
     }
@@ -141,9 +140,14 @@ impl S3Folder {
         Ok((!is_shared).then_some(lock))
     }
 
-    /// See [`lock_to_remove`](Self::lock_to_remove).
+    /// Whether a [removal](Self::lock_to_remove) is under way, or has ended.
     pub(crate) fn is_being_removed(&self) -> io::Result<bool> {
-        self.has_live_lock_named(&|name| name.starts_with(REMOVAL_LOCK))
+        self.bucket.run_blocking(async {
+            let mut names = self.file_names().await?;
+            let is_gone = names.iter().all(|name| name != MANIFEST);
+            names.retain(|name| name.starts_with(REMOVAL_LOCK));
+            Ok(is_gone || self.has_live_lock(&names).await?)
+        })
     }
 
     fn has_live_lock_named(&self, is_wanted: &dyn Fn(&str) -> bool) -> io::Result<bool> {
@@ -155,35 +159,18 @@ impl S3Folder {
         name.starts_with(WRITE_LOCK) || name.starts_with(READ_LOCK)
     }
 
-    /// Removes the backup; `false` if a command is using it.
-    pub(crate) fn remove_unless_locked(&self) -> io::Result<bool> {
-        self.bucket.run_blocking(async {
-            let mut names = self.file_names().await?;
-            if self.has_live_lock(&names).await? {
-                return Ok(false);
-            }
-            // With this expired lock, a later command finishes an interrupted removal.
-            let marker = format!("{WRITE_LOCK}removal");
-            self.put_lock(&marker, &LockRecord::default()).await?;
-            names.push(marker);
-            self.bucket.delete_object(&self.object_key(self.manifest)).await?;
-            self.remove_files(&names).await.map(|()| true)
-        })
-    }
-
     async fn file_names(&self) -> io::Result<Vec<String>> {
         Ok(self.bucket.list_prefix(&self.prefix).await?.files.into_keys().collect())
     }
 
-    fn is_unfinished(&self, names: &[String]) -> bool {
-        names.iter().any(|name| name.starts_with(WRITE_LOCK))
-            && names.iter().all(|name| name != self.manifest)
+    fn is_unfinished(names: &[String]) -> bool {
+        names.iter().any(|name| name.starts_with(WRITE_LOCK)) && names.iter().all(|name| name != MANIFEST)
     }
 
     fn check_has_only(&self, lock: Option<&String>) -> io::Result<()> {
         let S3Listing { files, folders } = self.list_entries()?;
         let others = Vec::from_iter(files.into_keys().chain(folders).filter(|name| Some(name) != lock));
-        let why = match self.is_unfinished(&others) {
+        let why = match Self::is_unfinished(&others) {
             true => "another command is writing there, or was killed in the last ten minutes",
             false => "the path already exists",
         };
@@ -285,7 +272,7 @@ impl S3FolderLock {
                 return Err(io::Error::other(format!("the store does not have all of {name}")));
             }
             *draft = DraftPhase::Committing;
-            folder.bucket.put_object(&folder.object_key(folder.manifest), manifest).await?;
+            folder.bucket.put_object(&folder.object_key(MANIFEST), manifest).await?;
             *draft = DraftPhase::Absent;
             Ok(())
         })
@@ -297,7 +284,7 @@ impl S3FolderLock {
         folder.bucket.run_blocking(async {
             self.confirm_held().await?;
             *self.draft.lock().await = DraftPhase::Committing;
-            if let Err(error) = folder.bucket.delete_object(&folder.object_key(folder.manifest)).await {
+            if let Err(error) = folder.bucket.delete_object(&folder.object_key(MANIFEST)).await {
                 // Keys that may not delete can only let the lock expire, so that the backup is readable again.
                 folder.put_lock(&self.name, &LockRecord::default()).await?;
                 return Err(error);

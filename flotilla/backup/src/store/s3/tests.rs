@@ -126,13 +126,13 @@ async fn every_stores_namespace_is_read() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn doubt_deletes_nothing() {
     let script = vec![listing("f/lock-write-1", ""), response(404, "", ""), response(403, "", "")];
-    let folder = S3Folder { bucket: scripted_bucket(script).await.0, prefix: "f/".into(), manifest: "m" };
+    let folder = S3Folder { bucket: scripted_bucket(script).await.0, prefix: "f/".into() };
     folder.remove_if_abandoned().unwrap();
     folder
         .bucket
         .run_blocking::<()>(async { Err(io::Error::new(io::ErrorKind::TimedOut, "outage")) })
         .unwrap_err();
-    assert_eq!(folder.remove_unless_locked().unwrap_err().to_string(), "outage");
+    assert_eq!(folder.lock_to_remove().err().unwrap().to_string(), "outage");
 }
 
 /// A lock is written when it has aged or gains an upload, and then not within a second of its last write. Reads confirm it
@@ -143,7 +143,7 @@ async fn locks_are_written_seldom() {
     store.lock().unwrap().writes_left = Some(100);
     let writes = || 100 - store.lock().unwrap().writes_left.unwrap();
     let pass = |seconds| store.lock().unwrap().now += Duration::from_secs(seconds);
-    let lock = S3Folder { bucket, prefix: "f/".into(), manifest: "m" }.lock_to_write().unwrap();
+    let lock = S3Folder { bucket, prefix: "f/".into() }.lock_to_write().unwrap();
     for _ in 0..3 {
         lock.confirm_held().await.unwrap();
         pass(4);
