@@ -27,8 +27,7 @@ use service_keyspace::{
     AtomicCommandBatch, CommandEffect, CommandEngine, CommandSpec, NO_SCRIPT, PipelineBatchTally,
     REPLY_BYTES_MAX, ScanRequest, ValidatedCommand, WatchConditions, WatchedKeys, blocking_timeout_ms,
     check_keys, check_pattern, count_keys, find_command, find_matching_keys, find_publish_command,
-    is_evalsha, is_keyspace_command, is_keyword, matches_arity, parse_db_index, reject_command,
-    remove_all_keys, syntax_error,
+    is_evalsha, is_keyspace_command, is_keyword, matches_arity, parse_db_index, reject_command, syntax_error,
 };
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -723,12 +722,12 @@ impl RedisSession {
                 syntax_error()
             }
             ("flushdb", []) | ("flushdb", [_]) => {
-                to_reply(remove_all_keys(&all_keys).await.map(|()| Reply::OK))
+                to_reply(self.engine().flush_database(self.caller.db, &all_keys).await.map(|()| Reply::OK))
             }
             ("flushall", []) | ("flushall", [_]) => {
                 let clients = self.engine().maintenance_clients(&self.caller.node.host);
                 for db in databases {
-                    match remove_all_keys(&clients[usize::from(db)]).await {
+                    match self.engine().flush_database(db, &clients[usize::from(db)]).await {
                         Ok(()) => {}
                         // The database has not been used yet.
                         Err(Error::Rejected { code: client::Code::UnknownSpace, .. }) => {}

@@ -224,6 +224,23 @@ async fn lost_values_are_named_and_given_up() {
     assert_file(&node, "kept", &photo).await;
 }
 
+/// Redis' `DEL` and `FLUSHDB` remove keys whose values are lost, also before anything has met the damage.
+#[tokio::test(flavor = "multi_thread")]
+async fn redis_removes_keys_with_lost_values() {
+    let (cluster, ports) = start_redis(one_node().with(&["value_memory_bytes_max=1"])).await;
+    let mut redis = RedisConnection::open(&ports.address(0)).await;
+    let doomed = ["first", "second", "field"].map(|word| word.repeat(40));
+    assert_eq!(redis.call(&format!("MSET first {} second {} intact 1", doomed[0], doomed[1])).await, "+OK");
+    assert_eq!(redis.integer(&format!("HSET cart lost {}", doomed[2])).await, 1);
+    for value in &doomed {
+        until("the value is on disk", async || damage_value(&cluster, 1, value.as_bytes())).await;
+    }
+    assert_eq!(redis.integer("DEL first intact absent").await, 2);
+    assert_eq!(redis.call("FLUSHDB").await, "+OK");
+    assert_eq!(redis.integer("DBSIZE").await, 0);
+    cluster.flotilla(0, "damage list").await;
+}
+
 /// A lost part of a value that was never committed goes without the Redis key that it was meant for.
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_garbage_costs_no_redis_key() {

@@ -529,8 +529,9 @@ impl Host {
         self.node.environment.guard.as_deref()
     }
 
-    pub(crate) fn lost_value_source(&self) -> &LostValueSource {
-        &*self.node.environment.lost_values
+    /// Says which values no replica can read.
+    pub fn lost_value_source(&self) -> &Arc<LostValueSource> {
+        &self.node.environment.lost_values
     }
 
     pub(crate) fn tracer(&self) -> &Tracer {

@@ -13,6 +13,7 @@
 
 mod count_cache;
 mod gets;
+mod lost_values;
 mod obstacles;
 pub(crate) mod shared_batch;
 pub(crate) mod streamed_reply;
@@ -51,6 +52,7 @@ use bytes::Bytes;
 use client::{AuditPrincipal, Client, ClusterTime, Error, Value, WritePrecondition};
 use common::btree::CollectBTree;
 use futures_util::future::try_join_all;
+use lost_values::LostValues;
 use service_host::chunks::{Chunks, ScratchSpace};
 use service_host::{BudgetHolder, Failure, Host, RequestMemory, Task, with_state};
 use std::borrow::Cow;
@@ -84,6 +86,7 @@ pub struct CommandEngine {
     router: LaneRouter,
     new_lanes: Mutex<mpsc::UnboundedReceiver<NewLane>>,
     outage: Arc<OutageDetector>,
+    lost_values: LostValues,
     scratch: Option<Arc<ScratchSpace>>,
 }
 
@@ -123,6 +126,7 @@ impl CommandEngine {
             router: LaneRouter::new(sender),
             new_lanes: Mutex::new(new_lanes),
             outage: Arc::default(),
+            lost_values: LostValues::new(host),
             scratch: host.chunks().ok().and_then(Chunks::scratch_space),
         }
     }
@@ -218,11 +222,14 @@ impl CommandEngine {
         mut commands: AtomicCommandBatch,
     ) -> Result<UnitReplies, Error> {
         self.monitor.settings.wait_until_known().await?;
-        let (count, mut stalls) = (commands.requests.len(), 0);
+        let (count, mut stalls, mut lost_keys) = (commands.requests.len(), 0, 0);
         let principal = AuditPrincipal::current()
             .filter(|caller| self.store.space_names().any(|space| caller.is_audited_in(space)));
         loop {
             if self.outage.is_suspected() {
+                if !has_departed.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed)) {
+                    lost_keys += Box::pin(self.delete_lost_heads(&commands, stalls > 0)).await?;
+                }
                 Box::pin(self.probe_unit(&mut commands)).await?;
             }
             let route = self.router.route(&self.store.cluster(), &mut commands);
@@ -236,7 +243,10 @@ impl CommandEngine {
             let stall;
             (commands, stall) = match outcome {
                 Ok(LaneOutcome::Returned(returned)) => *returned,
-                Ok(LaneOutcome::Answered(replies, not_before)) => {
+                Ok(LaneOutcome::Answered(mut replies, not_before)) => {
+                    if let Some([Reply::Integer(deleted)]) = replies.as_deref_mut() {
+                        *deleted += lost_keys;
+                    }
                     if let Some(not_before) = not_before {
                         sleep_until(not_before).await;
                     }

@@ -239,7 +239,7 @@ pub(crate) async fn list_keys(
 }
 
 /// Removes all keys with their items; atomically if they are few. A watched key that is absent stays untouched.
-pub async fn remove_all_keys(client: &Client) -> Result<(), Error> {
+pub(crate) async fn remove_all_keys(client: &Client) -> Result<(), Error> {
     let mut filter = FlushFilter::default();
     let mut pages = client.scan(Range::default());
     while let Some(page) = pages.next_page().await? {

@@ -146,7 +146,7 @@ pub use key_census::KeyCensus;
 pub use key_layout::KeyLayout;
 pub use key_summary::KeySummary;
 pub use keys::parse_db_index;
-pub use keyspace::{count_keys, find_matching_keys, is_keyspace_command, remove_all_keys};
+pub use keyspace::{count_keys, find_matching_keys, is_keyspace_command};
 pub use limits::{DATABASES, VALUE_BYTES_MAX};
 pub use pipeline::PipelineBatchTally;
 pub use quota::DatabaseUsage;
