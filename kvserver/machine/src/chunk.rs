@@ -103,7 +103,8 @@ pub(super) enum MachineStateRecord<'a> {
         created: Revision,
         modified: Revision,
     },
-    /// Takes back the key's record earlier in this chunk, because no replica has its value. Only in the chunks of a backup.
+    /// The key's value earlier in this chunk is a placeholder for one that the sender could not read. In the chunks of a backup, and
+    /// from level 6 on in all that travel.
     KeyLost { shard: ShardId, key: &'a [u8] },
 }
 
@@ -397,9 +398,9 @@ impl<'a> ChunkWriter<'a> {
     }
 }
 
-/// Adds to a backup's whole `chunk` that the value `lost` in it is only a placeholder.
-pub fn mark_value_lost(chunk: &mut Vec<u8>, lost: ValueId<'_>) {
-    let ValueId { shard, space, key, .. } = lost;
+/// Adds to a whole `chunk` that the value with this `id` in it is only a placeholder.
+pub(super) fn mark_value_lost(chunk: &mut Vec<u8>, id: &[u8]) {
+    let ValueId { shard, space, key, .. } = ValueId::decode(id).expect("the id was made by this machine");
     if let Some(version) = chunk.first_mut() {
         *version = format_version_for_space(space).max(*version);
     }

@@ -86,7 +86,6 @@ pub use backup::{
     BackupRecord, KeyExpiry, ShardSummaryUpdate, backup_records, shard_revisions, shard_summary_updates,
 };
 pub use chunk::check_chunk_decodes as check_piece;
-pub use chunk::mark_value_lost;
 pub use contention::TransactionLockKey;
 pub use copy::CopyStep;
 pub use copy::EXPORT_BYTES_MAX;

@@ -13,9 +13,10 @@ use super::records;
 use super::session::{ClientSession, rebase_active_s};
 use super::shard::Shard;
 use super::state::KvMachine;
-use super::value::VersionedValue;
+use super::value::{StoredValue, VersionedValue};
 use proto::{Revision, ShardId, ShardState, SpaceId, Version};
 use raftstore_machine::mutation::{Mutation, is_on};
+use raftstore_machine::{MissingValue, ValueLocation};
 use std::borrow::Cow;
 
 type RecordInSpace<'a> = (SpaceId, MachineStateRecord<'a>);
@@ -92,6 +93,9 @@ impl KvMachine {
             {
                 Err("removal of a session that does not exist".into())
             }
+            MachineStateRecord::KeyLost { shard, key } => {
+                self.mark_missing((shard, space, key), MissingValue::Unsent)
+            }
             MachineStateRecord::KeyAbsent { .. } => {
                 Err("the copy of a machine is made by one machine".into())
             }
@@ -103,6 +107,24 @@ impl KvMachine {
                 self.update_shard(shard, |home, copies| load_shard_record(shard, home, space, record, copies))
             }
         }
+    }
+
+    /// Replaces the placeholder that the same chunk has brought.
+    fn mark_missing(
+        &mut self,
+        (id, space, key): (ShardId, SpaceId, &[u8]),
+        why: MissingValue,
+    ) -> Result<(), String> {
+        let Some(&VersionedValue { value: StoredValue::Unwritten(ref bytes), version, created, modified }) =
+            self.find_entry(id, space, key).map(|found| found.entry)
+        else {
+            return Err("a lost value without its placeholder".into());
+        };
+        let value = StoredValue::OnDisk(ValueLocation::missing(why, modified.0, bytes.len()));
+        let entry = VersionedValue { value, version, created, modified };
+        self.update_shard(id, |shard, _| {
+            shard.update_key_and_indexes(space, key, |keys| keys.restore_copied_key(key, entry)).map(drop)
+        })
     }
 
     fn restore_shard_state(&mut self, id: ShardId, state: ShardState) -> Result<(), String> {
@@ -153,6 +175,10 @@ impl KvMachine {
                 (MachineStateRecord::Session { .. }, None) => return Err("a session without a time".into()),
                 (MachineStateRecord::State { .. } | MachineStateRecord::Cleared { .. }, _) => {
                     return Err("a shard's copy says where the shard is in its life".into());
+                }
+                (MachineStateRecord::KeyLost { shard, key }, _) if shard == id => {
+                    self.mark_missing((shard, space, key), MissingValue::Lost)?;
+                    continue;
                 }
                 (record, _) => record,
             };

@@ -93,16 +93,17 @@ impl ShardHash {
             (hasher, record) = (hasher.negated(), -record);
         }
         let tail = entry.value.parts().1;
-        self.terms.sum += record + hasher.hash(entry.value.len() - tail.len(), tail);
+        let tail = hasher.hash(entry.value.len() - tail.len(), tail);
+        self.terms.sum += record + tail;
         if let Some(cold) = ValueId::cold_value(self.id, space, key, entry) {
             // An append or a refused write leaves what is in files, so it costs no read.
-            let cancels = |(last, of): &(ColdValue, ValueHasher)| {
+            let cancels = |(last, of, _): &(ColdValue, ValueHasher, StateHash)| {
                 of.negated() == hasher && last.extents().eq(cold.extents())
             };
             if self.terms.reads.last().is_some_and(cancels) {
                 self.terms.reads.pop();
             } else {
-                self.terms.reads.push((cold, hasher));
+                self.terms.reads.push((cold, hasher, tail));
             }
         }
         hasher
@@ -118,7 +119,7 @@ impl ShardHash {
             let id = ValueId::new(self.id, space, key, entry).encode();
             let copy = ColdValue::from_extents(id, &extents, 0..extents.len());
             self.terms.sum += hasher.hash(0, &cached[copy.range()]);
-            self.terms.reads.push((copy, hasher.negated()));
+            self.terms.reads.push((copy, hasher.negated(), StateHash::default()));
         }
     }
 

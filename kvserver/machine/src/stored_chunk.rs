@@ -7,12 +7,19 @@ use super::value_id::ValueId;
 use operations::structure::is_pinned;
 use proto::SpaceId;
 use raftstore_machine::PartialChunk;
+use std::collections::BTreeSet;
 
-/// Replaces each value that can leave memory by the one on disk that `store` returns for it.
+/// Replaces each value that can leave memory by the one on disk that `store` returns for it. That gets no bytes for a placeholder.
 pub(super) fn move_values_to_files(
     received: &[u8],
-    mut store: impl FnMut(ValueId<'_>, &[u8]) -> StoredValue,
+    mut store: impl FnMut(ValueId<'_>, Option<&[u8]>) -> StoredValue,
 ) -> Result<Vec<u8>, String> {
+    let mut missing = BTreeSet::new();
+    for record in chunk::decode_records(received)? {
+        if let (space, MachineStateRecord::KeyLost { shard, key }) = record? {
+            missing.insert((shard, space, key));
+        }
+    }
     let records = chunk::decode_records(received)?;
     let mut piece = ChunkWriter::continuing(&records, usize::MAX);
     for record in records {
@@ -23,10 +30,12 @@ pub(super) fn move_values_to_files(
                     && !is_pinned(value) =>
             {
                 let id = ValueId { shard, space, key, version, modified, length: value.len() };
+                let value = (!missing.contains(&(shard, space, key))).then_some(value);
                 let entry = VersionedValue { value: store(id, value), version, created, modified };
                 let (extents, tail) = entry.value.parts();
                 piece.push_reference((shard, space, key), &entry, extents, tail);
             }
+            (_, MachineStateRecord::KeyLost { .. }) => {}
             (space, record) => piece.push_key(space, &record),
         }
     }

@@ -13,8 +13,8 @@ use super::{chunk, stored_chunk};
 use proto::{ShardId, SpaceId};
 use raftstore_machine::mutation::{Mutation, is_on};
 use raftstore_machine::{
-    ChunkSplitter, ColdValue, EvictionStep, LoadError, MachineCopyId, SnapshotChunk, TieredMachine,
-    ValueAppender, ValueDeduplicator, ValueLocation, ValueUsage,
+    ChunkSplitter, ColdValue, EvictionStep, LoadError, MachineCopyId, MissingValue, SnapshotChunk,
+    TieredMachine, ValueAppender, ValueDeduplicator, ValueLocation, ValueUsage,
 };
 use std::ops::{Bound, Range};
 
@@ -198,7 +198,11 @@ impl TieredMachine for KvMachine {
     }
 
     fn move_values_to_files(&self, chunk: &[u8], store: ValueDeduplicator<'_>) -> Result<Vec<u8>, LoadError> {
-        let reuse_or_write = |id: ValueId<'_>, value: &[u8]| {
+        let reuse_or_write = |id: ValueId<'_>, value: Option<&[u8]>| {
+            let Some(value) = value else {
+                let marker = ValueLocation::missing(MissingValue::Unsent, id.modified.0, id.length);
+                return StoredValue::OnDisk(store(&[], Some(marker)));
+            };
             let present =
                 self.find_entry(id.shard, id.space, id.key).map(|found| found.entry).filter(|entry| {
                     id.names(entry) || is_on(Mutation::ReuseOutdatedValue) && entry.value.len() == id.length
@@ -219,7 +223,10 @@ impl TieredMachine for KvMachine {
     }
 
     fn chunk_splitter(&self) -> ChunkSplitter {
-        |chunk, bytes_max| stored_chunk::split_for_sending(chunk, bytes_max).map_err(LoadError)
+        ChunkSplitter {
+            split: |chunk, bytes_max| stored_chunk::split_for_sending(chunk, bytes_max).map_err(LoadError),
+            mark_missing: chunk::mark_value_lost,
+        }
     }
 
     fn load_with_files(&mut self, chunk: &[u8]) -> Result<(), LoadError> {

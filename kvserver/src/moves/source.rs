@@ -185,7 +185,7 @@ impl MoveSourceServer {
         self.lock_copies().insert(copy, begun);
     }
 
-    /// The reply with chunk `number`; `None` if the copy has ended. It ends at a value that no replica has any more.
+    /// The reply with chunk `number`; `None` if the copy has ended. It ends at an unreadable value that some replica may still have.
     async fn serve_chunk(
         &self,
         token: ShardCopyId,

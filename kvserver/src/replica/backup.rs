@@ -5,7 +5,7 @@ use super::local::LocalReplicas;
 use super::write_pause::pause_duration;
 use crate::service::ReplicaBackupReply;
 use bytes::Bytes;
-use kvserver_machine::{KvMachine, ValueId, mark_value_lost};
+use kvserver_machine::KvMachine;
 use operations::{BackupRequest, BackupStep, Command};
 use proto::{Epoch, ShardCopyId, ShardId, ShardSet};
 use raftstore::{CallRejection, PinnedChunk, RaftRole};
@@ -93,15 +93,7 @@ impl Replica {
         (chunk, remaining): &(PinnedChunk, u64),
     ) -> ReplicaBackupReply {
         match self.group.read_damaged_chunk(chunk).await {
-            Ok((mut bytes, lost)) => {
-                for id in lost {
-                    mark_value_lost(
-                        &mut bytes,
-                        ValueId::decode(id).expect("this machine has named the value"),
-                    );
-                }
-                ReplicaBackupReply::Piece { bytes, remaining: *remaining }
-            }
+            Ok(bytes) => ReplicaBackupReply::Piece { bytes, remaining: *remaining },
             Err(error) => {
                 self.end_backup(copy);
                 ReplicaBackupReply::Refused(error.to_string())

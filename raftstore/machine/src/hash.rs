@@ -21,8 +21,8 @@ pub type StateHash = Wrapping<u128>;
 pub struct HashStep {
     /// Those of the bytes in memory.
     pub sum: StateHash,
-    /// Those of the bytes in files, which the replica reads.
-    pub reads: Vec<(ColdValue, ValueHasher)>,
+    /// Those of the bytes in files, which the replica reads. Each has the term of its value's other bytes, which `sum` includes.
+    pub reads: Vec<(ColdValue, ValueHasher, StateHash)>,
     /// About how much of the state the step has passed.
     pub passed_bytes: u64,
     /// Whether these are the last terms.

@@ -15,7 +15,7 @@ mod tiered;
 
 pub use copy::{COPY_LAST_BYTES, LoadError, MachineCopyId, PIECE_BYTES_MAX, SnapshotChunk};
 pub use hash::{HashStep, StateHash, ValueHasher, hash_record};
-pub use location::{VALUE_HEADER_BYTES, ValueAddress, ValueLocation};
+pub use location::{MISSING_FILE, MissingValue, VALUE_HEADER_BYTES, ValueAddress, ValueLocation};
 pub use machine::{ApplyContext, Machine, panic_unreadable_command};
 pub use tiered::{
     ChunkSplitter, ColdValue, EvictionStep, PartialChunk, TieredMachine, ValueAppender, ValueCaching,

@@ -8,6 +8,18 @@ const OFFSET_END: u64 = 1 << OFFSET_BITS;
 /// The bytes of a record before its value.
 pub const VALUE_HEADER_BYTES: usize = 4;
 
+/// No file has this number. Its locations stand for values that have reached a replica without their bytes, and fail every read.
+pub const MISSING_FILE: u32 = 0;
+
+/// Why a value has reached a replica without its bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MissingValue {
+    /// Every replica of its shard's former group had lost it.
+    Lost,
+    /// The sender of a snapshot could not read it there. It may have a repaired copy.
+    Unsent,
+}
+
 /// The place of a record. It has seven bytes, so that it fits beside an enum's tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ValueAddress([u8; 7]);
@@ -47,6 +59,18 @@ impl ValueAddress {
 }
 
 impl ValueLocation {
+    /// A location in [`MISSING_FILE`]. It depends on the key's `revision`, so that a late repair of one value does not fit the next.
+    pub fn missing(why: MissingValue, revision: u64, length: usize) -> Self {
+        let offset = (revision << 1 | u64::from(why == MissingValue::Lost)) % OFFSET_END;
+        let length = u32::try_from(length).expect("a value fits into a chunk");
+        Self { address: ValueAddress::new(MISSING_FILE, offset), length }
+    }
+
+    /// Whether it stands for a value that [was lost](MissingValue::Lost) before it came here.
+    pub fn was_lost_before(self) -> bool {
+        self.file() == MISSING_FILE && self.offset() & 1 == 1
+    }
+
     #[doc(hidden)]
     #[inline]
     pub fn file(self) -> u32 {

@@ -7,11 +7,17 @@ use std::ops::{AddAssign, Range, SubAssign};
 /// Appends a value to a write buffer, and returns where it can be read from then on. Does no I/O.
 pub type ValueAppender<'a> = &'a mut dyn FnMut(&[u8]) -> ValueLocation;
 
-/// Like a [`ValueAppender`], but may return the given location, which has the same bytes.
+/// Like a [`ValueAppender`], but may return the given location, which has the same bytes. It must if the bytes are left out.
 pub type ValueDeduplicator<'a> = &'a mut dyn FnMut(&[u8], Option<ValueLocation>) -> ValueLocation;
 
-/// Turns a chunk that refers to files into chunks for [`Machine::load`](crate::Machine::load), of about the given size once filled.
-pub type ChunkSplitter = fn(&[u8], usize) -> Result<Vec<PartialChunk>, LoadError>;
+/// How a machine's chunks are prepared for another replica. This needs no machine.
+#[derive(Clone, Copy, Debug)]
+pub struct ChunkSplitter {
+    /// Turns a chunk that refers to files into chunks for [`Machine::load`](crate::Machine::load), of about the given size once filled.
+    pub split: fn(&[u8], usize) -> Result<Vec<PartialChunk>, LoadError>,
+    /// Adds to a filled chunk that the bytes of the value with this [id](ColdValue::id) are only a placeholder.
+    pub mark_missing: fn(&mut Vec<u8>, &[u8]),
+}
 
 /// Where the values are that can leave memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -78,7 +78,7 @@ pub(crate) struct SharedStateMachine {
     pub(crate) values: ReplicaValues,
     pub(crate) verification: VerificationState,
     /// `None` unless the machine is tiered.
-    splitter: Option<ChunkSplitter>,
+    pub(crate) splitter: Option<ChunkSplitter>,
     /// Whether the machine was freed for a snapshot. Changes only under the write lock; stays set if the load fails.
     is_loading: AtomicBool,
     /// The memory and the disk space of the current snapshot; an estimate while that is loaded.
@@ -378,7 +378,7 @@ impl SharedStateMachine {
             commands.into_iter().for_each(|command| machine.apply_unanswered(at, command));
             self.time.resync_to(machine.time_ms());
         }
-        self.values.record_memory(value_usage_of(machine).memory_bytes);
+        self.values.record_usage(value_usage_of(machine));
         Ok(answers)
     }
 
@@ -450,7 +450,7 @@ impl SharedStateMachine {
     fn replace_value_files(&self, machine: &dyn Machine, files: ValueFiles) {
         let mut owned = self.values.lock_files();
         *owned = owned.with_files(files);
-        self.values.record_memory(value_usage_of(machine).memory_bytes);
+        self.values.record_usage(value_usage_of(machine));
     }
 }
 

@@ -3,13 +3,14 @@
 
 use super::Group;
 use crate::storage::increment_by;
-use crate::values::chunk::PinnedChunk;
+use crate::values::chunk::{PinnedChunk, fill_or_mark};
 use crate::values::hedge::read_hedged;
 use crate::values::read::{PinnedValue, ValueReadError};
 use crate::values::scrub::find_unreadable;
 use crate::values::store::WAITING_REPLY_BYTES_MAX;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use proto::FormatLevel;
 use raftstore_machine::{ColdValue, Machine, PartialChunk};
 
 impl<M: Machine + ?Sized> Group<M> {
@@ -66,37 +67,31 @@ impl<M: Machine + ?Sized> Group<M> {
         waiting.try_acquire_many_owned(bytes.min(WAITING_REPLY_BYTES_MAX / 2) as u32).ok()
     }
 
-    /// As [`read_chunk`](Self::read_chunk), with zeros in place of each value that a majority of the voters has lost. Also returns
-    /// the [ids](raftstore_machine::ColdValue::id) of those. It does not wait for the others, because one that needs a snapshot gets
-    /// none while the value is missing.
+    /// As [`read_chunk`](Self::read_chunk), for a copy whose source stays: it also marks each value that only a majority of the voters
+    /// has lost.
     ///
     /// # Errors
     /// If a value cannot be read for another reason.
-    pub async fn read_damaged_chunk<'a>(
-        &self,
-        pinned: &'a PinnedChunk,
-    ) -> Result<(Vec<u8>, Vec<&'a [u8]>), ValueReadError> {
-        let mut values = Vec::new();
-        let mut lost = Vec::new();
-        for (read, (_, gap)) in self.read_values(&pinned.values).await.into_iter().zip(&pinned.chunk.gaps) {
-            values.push(match read {
-                Err(error) if error.is_probably_lost() => {
-                    lost.push(&gap.id[..]);
-                    vec![0; gap.length()].into()
-                }
-                read => read?,
-            });
-        }
-        Ok((pinned.chunk.fill(&values), lost))
+    pub async fn read_damaged_chunk(&self, pinned: &PinnedChunk) -> Result<Vec<u8>, ValueReadError> {
+        self.fill_chunk(pinned, ValueReadError::is_probably_lost).await
     }
 
-    /// The whole chunk; see [`read_values`](Self::read_values).
+    /// The whole chunk; see [`read_values`](Self::read_values). From level 6 on, it marks each value that every replica has lost.
     ///
     /// # Errors
-    /// If no replica has one of its values any more.
+    /// If a value cannot be read for another reason.
     pub async fn read_chunk(&self, pinned: &PinnedChunk) -> Result<Vec<u8>, ValueReadError> {
-        let values: Result<Vec<Bytes>, _> = self.read_values(&pinned.values).await.into_iter().collect();
-        Ok(pinned.chunk.fill(&values?))
+        let has_markers = self.inner.shared.values.store.format_level() >= FormatLevel::LOST_VALUE_MARKERS;
+        self.fill_chunk(pinned, if has_markers { ValueReadError::is_lost } else { |_| false }).await
+    }
+
+    async fn fill_chunk(
+        &self,
+        pinned: &PinnedChunk,
+        is_marked: fn(&ValueReadError) -> bool,
+    ) -> Result<Vec<u8>, ValueReadError> {
+        let Some(splitter) = self.inner.shared.splitter else { return Ok(pinned.chunk.bytes.clone()) };
+        fill_or_mark(&pinned.chunk, self.read_values(&pinned.values).await, is_marked, splitter)
     }
 
     /// Counts the values that clients have read from memory and from disk, for [`ValueStats`](crate::ValueStats).

@@ -7,7 +7,7 @@ use crate::locks::lock_mutex;
 use crate::runtime::random;
 use bytes::Bytes;
 use proto::{FormatLevel, GroupId};
-use raftstore_machine::{ValueAddress, ValueLocation};
+use raftstore_machine::{MISSING_FILE, ValueAddress, ValueLocation};
 use rand::RngExt;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,6 +18,9 @@ use tokio::sync::watch;
 
 /// Level 4 has no place for a file's id, but its checksums cover the file's number. So a node's numbers start at a random one of these.
 const RANDOM_FIRST_NUMBERS: Range<u32> = (1 << 28)..(1 << 29);
+
+/// Why a value in [`MISSING_FILE`] cannot be read.
+pub(super) const MISSING_VALUE: &str = "a shard move or a snapshot brought it without its bytes";
 
 /// Value files by their number.
 pub(crate) type ValueFiles = BTreeMap<u32, Arc<ValueFile>>;
@@ -54,6 +57,8 @@ pub(crate) struct ValueFile {
     /// Held during a flush.
     flushing: tokio::sync::Mutex<()>,
     is_damaged: AtomicBool,
+    /// Whether, in the last repair, every member has confirmed the loss of all values that keys still have in it.
+    has_only_lost_values: AtomicBool,
 }
 
 /// The end of a file. No record spans two of its parts.
@@ -147,6 +152,13 @@ impl SharedValueFileState {
         file
     }
 
+    /// What stands for the values that have arrived without their bytes. It never reaches the disk.
+    pub(super) fn missing_file(self: &Arc<Self>, group: GroupId) -> Arc<ValueFile> {
+        let file = self.file(group, MISSING_FILE, ValueFileId::NONE, 0);
+        file.report_damage(&MISSING_VALUE);
+        file
+    }
+
     fn file(
         self: &Arc<Self>,
         group: GroupId,
@@ -163,6 +175,7 @@ impl SharedValueFileState {
             tail: Mutex::new(FileTail { durable_bytes, ..FileTail::default() }),
             flushing: tokio::sync::Mutex::default(),
             is_damaged: AtomicBool::new(false),
+            has_only_lost_values: AtomicBool::new(false),
         })
     }
 }
@@ -236,6 +249,15 @@ impl ValueFile {
 
     pub(super) fn is_damaged(&self) -> bool {
         self.is_damaged.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn has_only_lost_values(&self) -> bool {
+        self.has_only_lost_values.load(Ordering::Relaxed)
+    }
+
+    /// Returns the former verdict.
+    pub(super) fn record_only_lost_values(&self, verdict: bool) -> bool {
+        self.has_only_lost_values.swap(verdict, Ordering::Relaxed)
     }
 
     /// Has the file replaced.

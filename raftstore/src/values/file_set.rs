@@ -3,7 +3,7 @@
 use super::file::{SharedValueFileState, ValueFile, ValueFiles};
 use super::read::PinnedValue;
 use proto::GroupId;
-use raftstore_machine::{ColdValue, TieredMachine, VALUE_HEADER_BYTES, ValueLocation};
+use raftstore_machine::{ColdValue, MISSING_FILE, TieredMachine, VALUE_HEADER_BYTES, ValueLocation};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -68,12 +68,17 @@ impl ValueFileSet {
         self.files.values().filter(|file| file.is_damaged()).map(|file| file.number)
     }
 
-    /// The file of a location that the owner has.
-    pub(crate) fn file_of(&self, location: ValueLocation) -> &Arc<ValueFile> {
+    /// The file of a location that the owner has. A command may have brought one in [`MISSING_FILE`].
+    pub(crate) fn file_of(&mut self, location: ValueLocation) -> &Arc<ValueFile> {
+        if location.file() == MISSING_FILE {
+            return self.files.entry(MISSING_FILE).or_insert_with(|| self.directory.missing_file(self.group));
+        }
         self.files.get(&location.file()).expect("a value file is kept as long as a key refers to it")
     }
 
-    pub(super) fn pin(&self, value: ColdValue) -> PinnedValue {
+    pub(super) fn pin(&mut self, value: ColdValue) -> PinnedValue {
+        // Only a value's first extent can be missing.
+        self.file_of(value.location);
         PinnedValue::new(value, &self.files).expect("a value file is kept as long as a key refers to it")
     }
 
@@ -157,7 +162,7 @@ impl ValueFileSet {
 
 impl ValueReferences {
     /// Records a location in one of the files of `owner`, and returns it.
-    pub(crate) fn add(&mut self, location: ValueLocation, owner: &ValueFileSet) -> ValueLocation {
+    pub(crate) fn add(&mut self, location: ValueLocation, owner: &mut ValueFileSet) -> ValueLocation {
         self.files.entry(location.file()).or_insert_with(|| owner.file_of(location).clone());
         self.bytes += u64::from(location.length);
         location

@@ -1,11 +1,11 @@
 //! Reads values from their files. Neighbouring records share a read, and the disk is told of all reads before the first waits.
 
-use super::file::{ValueFile, ValueFiles};
+use super::file::{MISSING_VALUE, ValueFile, ValueFiles};
 use super::location::ValueFileId;
 use crate::disk::{DiskError, DiskReadKind, FileRange, ValueFolder};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use raftstore_machine::{ColdValue, VALUE_HEADER_BYTES, ValueLocation};
+use raftstore_machine::{ColdValue, MISSING_FILE, VALUE_HEADER_BYTES, ValueLocation};
 use std::io::ErrorKind;
 use std::sync::Arc;
 
@@ -173,6 +173,10 @@ fn read_buffered(file: &ValueFile, at: ValueLocation) -> Option<Bytes> {
 }
 
 fn read_or_report(file: &ValueFile, at: ValueLocation) -> ReadResult {
+    if file.number == MISSING_FILE {
+        file.report_damage(&MISSING_VALUE);
+        return Err(ValueReadError { why: MISSING_VALUE.into(), loss: ValueLoss::Certain });
+    }
     file.directory.folder().and_then(|folder| read_value(folder, &file.name, file.id, at)).map_err(|error| {
         if error.is_damage() {
             file.report_damage(&error);
@@ -244,7 +248,8 @@ async fn read_runs(runs: &[RecordRun], mut buffer: Vec<u8>) -> Vec<(usize, ReadR
         for &(at, location) in &run.records {
             let from = (location.offset() - run.offset) as usize;
             let record = bytes.slice(from..from + location.record_bytes());
-            let intact = run.file.id.is_intact(location, &record).then(|| record.slice(VALUE_HEADER_BYTES..));
+            let is_intact = run.file.number != MISSING_FILE && run.file.id.is_intact(location, &record);
+            let intact = is_intact.then(|| record.slice(VALUE_HEADER_BYTES..));
             results.push((at, intact.map_or_else(|| read_or_report(&run.file, location), Ok)));
         }
     }

@@ -7,9 +7,10 @@
 //! All passes go through the machine's keys, so dead values are never read, and a damaged file needs no parsing. The first count may be
 //! out of date. The second proves a file dead, because no value enters a sealed one.
 
+use super::file::ValueFile;
 use super::file_set::FLUSH_BYTES;
 use super::location::ValueFileId;
-use super::read::{PinnedValue, read_pinned};
+use super::read::{PinnedValue, ValueReadError, read_pinned};
 use super::release::ValueFileReleaser;
 use super::repair::{SilentMembers, ValueReader};
 use crate::config::RaftConfig;
@@ -22,8 +23,8 @@ use common::sort::SortIndirect;
 use proto::FormatLevel;
 use raftstore_machine::{VALUE_HEADER_BYTES, ValueLocation};
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -269,14 +270,18 @@ impl ValueReclaimer {
     /// Copies the live values of `victims`; fails if the disk is full.
     async fn evacuate(&self, victims: &BTreeMap<u32, u64>, duty: &mut DutyCycle) -> Result<(), StorageError> {
         let (shared, silent) = (&self.reader.shared, SilentMembers::default());
-        let mut unreadable = 0;
+        // For each file that keeps values, whether all of them are lost.
+        let (mut unreadable, mut unemptied) = (0, BTreeMap::<u32, (Arc<ValueFile>, bool)>::new());
         let mut cursor = victims.values().any(|live_bytes| *live_bytes > 0).then(Vec::new);
         while let Some(from) = cursor {
             shared.values.flush(FLUSH_BYTES).await?;
             let values;
             (values, cursor) =
                 select_pinned(shared, &from, &mut |location| victims.contains_key(&location.file()));
-            for pinned in self.relocate(values, &silent).await {
+            for (pinned, error) in self.relocate(values, &silent).await {
+                for (file, _) in pinned.records().filter(|(file, _)| victims.contains_key(&file.number)) {
+                    unemptied.entry(file.number).or_insert_with(|| (file.clone(), true)).1 &= error.is_lost();
+                }
                 // One whose key has changed meanwhile is no loss.
                 let name = shared.read_values(|machine| {
                     machine.find_extents(&pinned.value.id).map(|_| machine.describe_value(&pinned.value.id))
@@ -292,6 +297,12 @@ impl ValueReclaimer {
             }
             duty.rest().await;
         }
+        for (file, are_lost) in unemptied.into_values() {
+            if !file.record_only_lost_values(are_lost) && are_lost {
+                // The last one still refers to the values that were repaired.
+                shared.values.wants_snapshot.send_replace(true);
+            }
+        }
         // A round that had no room for a damaged file must not withdraw the report of its values.
         if unreadable > 0
             || shared.values.lock_files().damaged_files().all(|file| victims.contains_key(&file))
@@ -302,7 +313,11 @@ impl ValueReclaimer {
     }
 
     /// Copies `values` to the active file; returns those that could not be read.
-    async fn relocate(&self, values: Vec<PinnedValue>, silent: &SilentMembers) -> Vec<PinnedValue> {
+    async fn relocate(
+        &self,
+        values: Vec<PinnedValue>,
+        silent: &SilentMembers,
+    ) -> Vec<(PinnedValue, ValueReadError)> {
         let (mut copies, mut cold, mut failed) = (Vec::<(PinnedValue, Bytes)>::new(), Vec::new(), Vec::new());
         for pinned in values {
             match self.reader.copy_from_memory(&pinned.value) {
@@ -316,7 +331,7 @@ impl ValueReclaimer {
         for (pinned, result) in cold.into_iter().zip(results) {
             match result {
                 Ok(bytes) => copies.push((pinned, bytes)),
-                Err(_) => failed.push(pinned),
+                Err(error) => failed.push((pinned, error)),
             }
         }
         if !copies.is_empty() {

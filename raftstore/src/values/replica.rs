@@ -10,7 +10,7 @@ use crate::error::StorageError;
 use crate::locks::lock_mutex;
 use crate::verification::provenance::ReplicaProvenance;
 use proto::{FormatLevel, GroupId};
-use raftstore_machine::{ColdValue, TieredMachine};
+use raftstore_machine::{ColdValue, TieredMachine, ValueUsage};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -103,8 +103,15 @@ impl ReplicaValues {
         self.memory_bytes.load(Ordering::Relaxed)
     }
 
-    /// Called under the machine's write lock, after each change.
-    pub(crate) fn record_memory(&self, bytes: u64) {
+    /// Called under the machine's write lock, after each change. A marker may arrive before a starting node knows its level.
+    pub(crate) fn record_usage(&self, usage: ValueUsage) {
+        if usage.file_values > 0 && !self.store.memory.is_enabled() {
+            self.store.enable();
+        }
+        self.record_memory(usage.memory_bytes);
+    }
+
+    fn record_memory(&self, bytes: u64) {
         let before = self.memory_bytes();
         if before != bytes {
             self.memory_bytes.store(bytes, Ordering::Relaxed);

@@ -1,9 +1,13 @@
 //! Snapshots between replicas. On the wire a chunk has its values, as if no replica had files: the sender reads them in, and the
 //! receiver moves them out to files of its own. Neither holds more than a few chunks.
+//!
+//! A value travels as a marker only once every member has confirmed its loss. Until then a snapshot must not arrive: it would discard
+//! what its receiver has of the value, or let it replace a silent member that has the last copy.
 
-use super::file::ValueFiles;
+use super::chunk::fill_or_mark;
+use super::file::{ValueFile, ValueFiles};
 use super::file_set::{FLUSH_BYTES, ValueFileSet, ValueReferences};
-use super::read::{PinnedValue, ValueReadError, read_pinned};
+use super::read::{PinnedValue, ValueLoss, ValueReadError, read_pinned};
 use crate::consensus::state_machine::SharedStateMachine;
 use crate::locks::lock_mutex;
 use crate::storage::snapshot::writer::SnapshotWriter;
@@ -11,6 +15,7 @@ use crate::storage::snapshot::{SnapshotHandle, SnapshotReader};
 use crate::transport::{SnapshotChunkReader, SnapshotUnavailable};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use proto::FormatLevel;
 use raftstore_machine::{ChunkSplitter, PartialChunk, ValueLocation};
 use std::collections::VecDeque;
 use std::io;
@@ -26,7 +31,7 @@ pub(crate) struct InliningSnapshotReader {
     /// The snapshot's files when the transfer began, which it keeps until it ends.
     files: ValueFiles,
     stored: SnapshotReader,
-    split: ChunkSplitter,
+    splitter: ChunkSplitter,
     pending: VecDeque<PartialChunk>,
 }
 
@@ -38,12 +43,12 @@ pub(crate) struct IncomingValues {
 }
 
 impl InliningSnapshotReader {
-    pub(crate) fn new(snapshot: SnapshotHandle, split: ChunkSplitter) -> Self {
+    pub(crate) fn new(snapshot: SnapshotHandle, splitter: ChunkSplitter) -> Self {
         Self {
             stored: snapshot.open_reader(),
             files: snapshot.value_files(),
             snapshot,
-            split,
+            splitter,
             pending: VecDeque::new(),
         }
     }
@@ -60,11 +65,11 @@ impl InliningSnapshotReader {
                 break chunk;
             }
             // Repair replaces this snapshot. Until then, each attempt would send all of it up to the damage.
-            if let Some(file) = files.values().find(|file| file.is_damaged()) {
+            if let Some(file) = files.values().find(|file| file.is_damaged() && !is_sent_with_markers(file)) {
                 return Err(unavailable(&format_args!("{} is being repaired", file.name)));
             }
             let Some(stored) = self.stored.next().await? else { return Ok(None) };
-            self.pending = (self.split)(&stored, CHUNK_BYTES).map_err(io::Error::other)?.into();
+            self.pending = (self.splitter.split)(&stored, CHUNK_BYTES).map_err(io::Error::other)?.into();
         };
         let mut values = Vec::new();
         for (_, value) in &chunk.gaps {
@@ -73,9 +78,27 @@ impl InliningSnapshotReader {
                 pinned.ok_or_else(|| io::Error::other("a snapshot refers to a file that it does not own"))?,
             );
         }
-        let values: Result<Vec<Bytes>, ValueReadError> = read_pinned(&values).await.into_iter().collect();
-        Ok(Some(chunk.fill(&values.map_err(|error| unavailable(&error))?).into()))
+        let mut reads = read_pinned(&values).await;
+        for (pinned, read) in values.iter().zip(&mut reads) {
+            if read.is_ok() && pinned.may_be_foreign() {
+                let why = "its file may be another replica's".into();
+                *read = Err(ValueReadError { why, loss: ValueLoss::Certain });
+            }
+            // The read may just have found more damage.
+            if let Err(error) = read
+                && !pinned.records().any(|(file, _)| is_sent_with_markers(file))
+            {
+                return Err(unavailable(error));
+            }
+        }
+        let filled = fill_or_mark(&chunk, reads, ValueReadError::is_lost, self.splitter);
+        Ok(Some(filled.map_err(|error| unavailable(&error))?.into()))
     }
+}
+
+/// The snapshot may refer to further values in such a file. The sender has repaired or overwritten those, and the receiver will too.
+fn is_sent_with_markers(file: &ValueFile) -> bool {
+    file.has_only_lost_values() && file.directory.format_level() >= FormatLevel::LOST_VALUE_MARKERS
 }
 
 fn unavailable(why: &dyn std::fmt::Display) -> io::Error {
@@ -107,11 +130,11 @@ impl IncomingValues {
     pub(crate) async fn append_chunk(&mut self, chunk: &[u8], writer: &mut SnapshotWriter) -> io::Result<()> {
         let Self { shared, files, references } = self;
         let stored = shared.read_values(|machine| {
-            let own = shared.values.lock_files();
+            let mut own = shared.values.lock_files();
             machine.move_values_to_files(chunk, &mut |value, present: Option<ValueLocation>| match present
-                .filter(|location| !own.file_of(*location).is_damaged())
+                .filter(|location| value.is_empty() || !own.file_of(*location).is_damaged())
             {
-                Some(location) => references.add(location, &own),
+                Some(location) => references.add(location, &mut own),
                 None => references.add(files.append(value), files),
             })
         });

@@ -76,6 +76,7 @@ struct PendingRead {
     value: PinnedValue,
     range: Range<usize>,
     hasher: ValueHasher,
+    tail: StateHash,
     queue_bytes: usize,
 }
 
@@ -85,8 +86,8 @@ pub(super) struct TermBatch {
     pub(super) sum: StateHash,
     pub(super) passed_bytes: u64,
     pub(super) values: Vec<PinnedValue>,
-    /// For each of `values`, with the offset of its bytes.
-    pub(super) hashers: Vec<(ValueHasher, usize)>,
+    /// For each of `values`, with the offset of its bytes and the term of those that follow them.
+    pub(super) hashers: Vec<(ValueHasher, usize, StateHash)>,
     pub(super) is_last: bool,
 }
 
@@ -217,7 +218,7 @@ impl PendingTerms {
         {
             self.queue_bytes -= read.queue_bytes;
             bytes += read.range.len();
-            batch.hashers.push((read.hasher, read.range.start));
+            batch.hashers.push((read.hasher, read.range.start, read.tail));
             batch.values.push(read.value);
         }
         batch
@@ -226,7 +227,7 @@ impl PendingTerms {
     fn add(&mut self, step: HashStep, is_from_writes: bool, values: &ReplicaValues) {
         self.sum += step.sum;
         self.passed_bytes += step.passed_bytes;
-        for (value, hasher) in step.reads {
+        for (value, hasher, tail) in step.reads {
             if self.queue_bytes > QUEUE_BYTES_MAX {
                 self.interruption =
                     Some("a burst of writes replaced more values than it can queue for reading");
@@ -237,7 +238,7 @@ impl PendingTerms {
                 false => (&mut self.passed, 0),
             };
             let range = value.range();
-            queue.push_back(PendingRead { value: values.pin(value), range, hasher, queue_bytes });
+            queue.push_back(PendingRead { value: values.pin(value), range, hasher, tail, queue_bytes });
             self.queue_bytes += queue_bytes;
         }
         if step.is_interrupted {
@@ -275,7 +276,7 @@ mod tests {
         let terms = || lock_mutex(&state.terms);
         let add = |count: usize, is_from_writes: bool| {
             let mut step = HashStep::default();
-            step.reads = vec![(value.clone(), ValueHasher::new(b"key")); count];
+            step.reads = vec![(value.clone(), ValueHasher::new(b"key"), StateHash::default()); count];
             terms().add(step, is_from_writes, &values);
         };
         let admits = |bytes: usize| state.wait_for_room(bytes).now_or_never().is_some();

@@ -4,8 +4,9 @@ use super::report::VerificationReport;
 use crate::error::StorageError;
 use crate::storage::log::GroupLog;
 use crate::storage::snapshot::SnapshotStore;
-use crate::values::read::{PinnedValue, ValueReadError};
+use crate::values::read::ValueReadError;
 use crate::values::repair::ValueReader;
+use proto::FormatLevel;
 use raftstore_machine::StateHash;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -53,6 +54,8 @@ struct ValueFindings {
     damaged_files: BTreeSet<u32>,
     /// That of a value that no replica sent; of a lost one, if there is any.
     error: Option<ValueReadError>,
+    /// That of a value that was lost in this group, and that the sum leaves out.
+    left_out: Option<ValueReadError>,
 }
 
 impl VerificationTask {
@@ -89,20 +92,16 @@ impl VerificationTask {
         let (shared, is_whole) = (&self.reader.shared, begun.request.part.is_none());
         let total_bytes = shared.size().disk_bytes;
         self.update_report(|report| report.total_bytes = total_bytes);
-        let findings = self.read_values().await;
+        let has_markers = shared.values.store.format_level() >= FormatLevel::LOST_VALUE_MARKERS;
+        let findings = self.read_values(has_markers && !is_whole).await;
         shared.lock_machine(|machine, _| shared.verification.end_hash(machine));
-        let ValueFindings { sum, mut damaged_files, error } = findings?;
-        match &error {
-            None => {
-                let is_copy = read_in_time(shared.values.provenance.is_unconfirmed_copy()).await?;
-                self.update_report(|report| {
-                    (report.hash, report.is_unconfirmed_copy) = (Some(sum.0), is_copy)
-                });
-            }
-            Some(error) if error.is_lost() => {
-                return Err(VerificationFailure::Damage(format!("{error}; see `flotilla damage list`")));
-            }
-            Some(_) => {}
+        let ValueFindings { sum, mut damaged_files, error, left_out } = findings?;
+        if error.is_none() {
+            let is_copy = read_in_time(shared.values.provenance.is_unconfirmed_copy()).await?;
+            self.update_report(|report| (report.hash, report.is_unconfirmed_copy) = (Some(sum.0), is_copy));
+        }
+        if let Some(loss) = error.as_ref().filter(|error| error.is_lost()).or(left_out.as_ref()) {
+            return Err(VerificationFailure::Damage(format!("{loss}; see `flotilla damage list`")));
         }
         if is_whole {
             damaged_files.extend(shared.values.lock_files().damaged_files());
@@ -119,7 +118,10 @@ impl VerificationTask {
     }
 
     /// A failed read reports its file, which reclamation then replaces.
-    async fn read_values(&self) -> Result<ValueFindings, VerificationFailure> {
+    ///
+    /// For a shard that `is_moving`, the sum leaves out the values that every replica has lost, so its source can be compared. The loss
+    /// is still damage unless the value came that way: a source must not drop what only the destination has lost.
+    async fn read_values(&self, is_moving: bool) -> Result<ValueFindings, VerificationFailure> {
         let (shared, mut findings) = (&self.reader.shared, ValueFindings::default());
         loop {
             let _turn = shared.values.store.verifying_values.acquire().await;
@@ -128,10 +130,18 @@ impl VerificationTask {
             let batch = batch.map_err(|why| VerificationFailure::Interruption(why.into()))?;
             let results = read_in_time(self.reader.read_boxed(&batch.values)).await?;
             findings.sum += batch.sum;
-            findings.damaged_files.extend(batch.values.iter().flat_map(PinnedValue::damaged_files));
-            for (&(hasher, offset), result) in batch.hashers.iter().zip(results) {
+            for ((&(hasher, offset, tail), pinned), result) in
+                batch.hashers.iter().zip(&batch.values).zip(results)
+            {
+                let is_expected = is_moving && pinned.value.location.was_lost_before();
+                findings.damaged_files.extend(pinned.damaged_files().filter(|_| !is_expected));
                 match result {
                     Ok(bytes) => findings.sum += hasher.hash(offset, &bytes),
+                    Err(error) if is_expected || is_moving && error.is_lost() => {
+                        // Replicas cut a value at different places.
+                        findings.sum -= tail;
+                        findings.left_out = findings.left_out.or((!is_expected).then_some(error));
+                    }
                     Err(error) if error.is_lost() || findings.error.is_none() => findings.error = Some(error),
                     Err(_) => {}
                 }

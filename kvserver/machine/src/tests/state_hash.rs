@@ -29,7 +29,7 @@ fn sum_of(step: &HashStep, files: &FakeValueFiles) -> StateHash {
     assert!(!step.is_interrupted);
     step.reads
         .iter()
-        .fold(step.sum, |sum, (value, hasher)| sum + hasher.hash(value.range().start, &files.read(value)))
+        .fold(step.sum, |sum, (value, hasher, _)| sum + hasher.hash(value.range().start, &files.read(value)))
 }
 
 fn hash_at_rest(machine: &mut KvMachine, part: Option<u32>, files: &FakeValueFiles) -> StateHash {

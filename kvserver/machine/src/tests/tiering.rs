@@ -141,7 +141,7 @@ fn values_are_the_same_wherever_they_are() {
                     }
                     let digest = plain.machine.digest();
                     assert_eq!(files.digest(&load_stored(&stored)), digest);
-                    let split = rig.machine.chunk_splitter();
+                    let split = rig.machine.chunk_splitter().split;
                     let sent = Vec::from_iter(
                         stored.drain(..).flat_map(|it| split(&it, 200).unwrap()).map(|it| files.fill(&it)),
                     );
@@ -253,7 +253,7 @@ fn extents_move_alone_and_are_reused() {
     ];
     assert!(stored.windows(record.len()).any(|bytes| bytes == record), "{stored:?}");
     assert!(check_piece(&[&[2], &stored[1..]].concat()).is_err());
-    let sent = files.fill(&rig.machine.chunk_splitter()(&stored, 1 << 20).unwrap()[0]);
+    let sent = files.fill(&(rig.machine.chunk_splitter().split)(&stored, 1 << 20).unwrap()[0]);
     let received = rig.machine.move_values_to_files(&sent, &mut |_, present| present.unwrap()).unwrap();
     assert_eq!([loaded(&[sent]).digest(), files.digest(&load_stored(&[received]))], [digest; 2]);
 }

@@ -150,6 +150,9 @@ impl FormatLevel {
     /// Tiers in the schedule of dated backups, and a count in that of restore points.
     pub const SHARED_RETENTION: Self = Self(6);
 
+    /// Markers in place of unreadable values, in snapshots and in the chunks of a moving shard.
+    pub const LOST_VALUE_MARKERS: Self = Self(6);
+
     /// The highest that this build reads.
     pub const LATEST: Self = Self::OWN_SPACES;
 }

@@ -145,9 +145,9 @@ impl SnapshotBuilder {
         references: &mut ValueReferences,
     ) -> Result<(), StorageError> {
         {
-            let files = self.shared.values.lock_files();
+            let mut files = self.shared.values.lock_files();
             for location in &batch.locations {
-                references.add(*location, &files);
+                references.add(*location, &mut files);
             }
         }
         self.flush_value_files(writer).await?;

@@ -323,8 +323,7 @@ async fn copy_for_backup(
     Ok(lost)
 }
 
-/// A value that no replica has fails only its own reads, stops no node and no backup, and is replaced by a write. A replica that needs a snapshot
-/// gets it then.
+/// A value that no replica has fails only its own reads, stops no node and no backup, and is replaced by a write.
 #[tokio::test(start_paused = true)]
 async fn a_lost_value_is_reported_and_can_be_replaced() {
     let mut store = TieredCluster::start(1).await;

@@ -1,6 +1,6 @@
 //! Values that no replica can read: which are listed, and when a loss counts as confirmed.
 
-use super::{NODES, TieredCluster, VALUE_BYTES};
+use super::{KEYS, NODES, TieredCluster, VALUE_BYTES};
 use futures_util::future::join_all;
 use proto::{Error, LostValue, LostValueQuery};
 use std::time::Duration;
@@ -11,7 +11,7 @@ const DOOMED: &[u8] = &[b'!'; VALUE_BYTES];
 
 impl TieredCluster {
     /// The keys that `node` lists, sorted, and the number of pages that had any.
-    async fn list_lost(&self, node: u64) -> (Vec<String>, usize) {
+    pub(super) async fn list_lost(&self, node: u64) -> (Vec<String>, usize) {
         let (mut keys, mut pages, mut next) = (Vec::new(), 0, Some(Vec::new()));
         while let Some(cursor) = next {
             let page =
@@ -23,7 +23,7 @@ impl TieredCluster {
         (keys, pages)
     }
 
-    async fn confirm(&self, node: u64, key: &str) -> Result<Option<LostValue>, Error> {
+    pub(super) async fn confirm(&self, node: u64, key: &str) -> Result<Option<LostValue>, Error> {
         let query = LostValueQuery::Confirm { space: "default".into(), key: key.into() };
         Ok(self.cluster.node(node).api().lost_values(query).await?.values.pop())
     }
@@ -84,8 +84,8 @@ async fn a_loss_needs_every_member() {
     assert_eq!(store.client.get("lost").await.unwrap().unwrap().bytes, DOOMED);
 }
 
-/// A member that waits for a snapshot, which the lost value holds up, may have its bytes under an earlier revision. It confirms
-/// the loss only once it is empty.
+/// A member that has an earlier revision of a lost value gets no snapshot that would discard it. It confirms the loss only once it is
+/// empty.
 #[tokio::test(start_paused = true)]
 async fn a_member_that_is_behind_confirms_no_loss() {
     let mut store = TieredCluster::start(1).await;
@@ -96,7 +96,7 @@ async fn a_member_that_is_behind_confirms_no_loss() {
     store.cluster.stop_node(behind).await;
     store.client.append("lost", "+").await.unwrap();
     for round in 1..3 {
-        store.write(0..super::KEYS, round).await;
+        store.write(0..KEYS, round).await;
     }
     store.evict_all(&[leader, other]).await;
     [leader, other].into_iter().for_each(|node| store.damage_values(node, DOOMED));
@@ -112,6 +112,57 @@ async fn a_member_that_is_behind_confirms_no_loss() {
     let deletion = store.client.transaction().when("lost", lost.await.unwrap().unchanged).delete("lost");
     assert!(deletion.commit().await.unwrap().held);
     store.verify().await;
+}
+
+/// A snapshot brings all else, and a marker. The receiver survives a restart with it, and repairs it when the last copy returns.
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_marks_what_it_cannot_send() {
+    let mut store = TieredCluster::start(1).await;
+    let leader = store.leader().await;
+    let (emptied, holder) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    store.client.put("lost", DOOMED).await.unwrap();
+    store.write(0..KEYS, 1).await;
+    store.evict_all(&NODES).await;
+    NODES.into_iter().for_each(|node| store.damage_values(node, DOOMED));
+    store.cluster.replace_disk(emptied).await;
+    // By then the controller has given up the old disk.
+    sleep(Duration::from_secs(60)).await;
+    for round in 2..4 {
+        store.until("the receiver reports the loss", || store.stats(emptied).unreadable == 1).await;
+        store.write(0..KEYS, round).await;
+        store.cluster.restart_node(emptied).await;
+    }
+    store.until("the receiver reports the loss", || store.stats(emptied).unreadable == 1).await;
+    assert!(store.confirm(emptied, "lost").await.unwrap().is_some());
+
+    // The same damage again undoes it.
+    store.damage_values(holder, &[&[!DOOMED[0]], &DOOMED[1..]].concat());
+    store.verify().await;
+    assert_eq!(store.client.get("lost").await.unwrap().unwrap().bytes, DOOMED);
+    store.until("no damage is left", || NODES.iter().all(|node| store.stats(*node).damaged_files == 0)).await;
+}
+
+/// A member that needs a snapshot keeps its copy of a value that the others have lost, and so heals them.
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_discards_no_last_copy() {
+    let mut store = TieredCluster::start(1).await;
+    let leader = store.leader().await;
+    let (behind, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    store.client.put("lost", DOOMED).await.unwrap();
+    store.write(0..KEYS, 1).await;
+    store.verify().await;
+    store.cluster.stop_node(behind).await;
+    for round in 2..4 {
+        store.write(0..KEYS, round).await;
+    }
+    store.evict_all(&[leader, other]).await;
+    [leader, other].into_iter().for_each(|node| store.damage_values(node, DOOMED));
+    assert!(store.confirm(leader, "lost").await.is_err());
+    // The snapshot then comes before the next round of repair.
+    sleep(Duration::from_secs(70)).await;
+    store.cluster.start_node(behind).await;
+    store.verify().await;
+    assert_eq!(store.client.get("lost").await.unwrap().unwrap().bytes, DOOMED);
 }
 
 /// A group without a leader is named, and the listing goes on to the next.

@@ -240,6 +240,53 @@ async fn a_move_verifies_a_new_source_leader() {
     .await;
 }
 
+/// A shard moves with a value that every member has lost, wherever each has cut it, and back. The value stays lost, and is not zeros.
+#[tokio::test(start_paused = true)]
+async fn a_shard_moves_with_its_lost_value() {
+    let store = TieredCluster::start(2).await;
+    let (name, shard) = store.put_rare().await;
+    // Only the third replica writes the tail to a file.
+    [1, 2].into_iter().for_each(|node| store.cluster.node(node).limit_value_memory(1 << 20));
+    store.client.append(&name, [b'+'; 100]).await.unwrap();
+    store.evict_all(&[3]).await;
+    NODES.into_iter().for_each(|node| store.damage_values(node, RARE));
+    let lost = store.confirm(1, &name).await.unwrap().unwrap();
+    let path = format!("shards/{}/move", shard.0);
+    store.request(1, Method::POST, &path, r#"{"to":2}"#).await;
+    store.wait_for_source(shard, |state| matches!(state, ShardState::Dropped { .. })).await;
+    for node in NODES {
+        store.cluster.restart_node(node).await;
+    }
+    let error = store.client.get(&name).await.unwrap_err().to_string();
+    assert!(error.contains("without its bytes"), "{error}");
+    assert_eq!(store.list_lost(2).await.0, [name.as_str()]);
+    assert_eq!(verdicts(&store.verify_group(2).await), [Damaged; 3]);
+
+    store.request(1, Method::POST, &path, r#"{"to":1}"#).await;
+    store.wait_for_source(shard, |state| matches!(state, ShardState::Serving { .. })).await;
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!(store.confirm(1, &name).await.unwrap(), Some(lost.clone()));
+    store.client.delete_if(&name, lost.unchanged).await.unwrap();
+    store.verify().await;
+    store.until("no damage is left", || NODES.iter().all(|node| store.stats(*node).damaged_files == 0)).await;
+}
+
+/// A shard stays while a member that is down may have the last copy of a value.
+#[tokio::test(start_paused = true)]
+async fn a_move_leaves_no_last_copy_behind() {
+    let store = TieredCluster::start(2).await;
+    let (name, shard) = store.put_rare().await;
+    store.cluster.stop_node(3).await;
+    [1, 2].into_iter().for_each(|node| store.damage_values(node, RARE));
+    sleep(Duration::from_secs(10)).await;
+    store.request(1, Method::POST, &format!("shards/{}/move", shard.0), r#"{"to":2}"#).await;
+    sleep(Duration::from_secs(60)).await;
+    assert!(matches!(store.source_state(shard), ShardState::Serving { .. }));
+    store.cluster.start_node(3).await;
+    store.verify().await;
+    assert_eq!(store.client.get(&name).await.unwrap().unwrap().bytes, RARE);
+}
+
 /// The source keeps a shard as long as the destination cannot read it back.
 #[tokio::test(start_paused = true)]
 async fn a_move_verifies_its_destination() {
