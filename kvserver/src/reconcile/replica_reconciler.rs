@@ -309,7 +309,8 @@ impl ReplicaReconciler {
                     }
                 }
             }
-            (false, _) if self.host.stored_groups().contains(&GroupId::CONTROLLER) => {
+            // A founder on a new disk has opened one, which has nothing on that disk.
+            (false, _) if is_open || self.host.stored_groups().contains(&GroupId::CONTROLLER) => {
                 self.drop_replica_if_safe(map, GroupId::CONTROLLER).await
             }
             (false, _) => true,

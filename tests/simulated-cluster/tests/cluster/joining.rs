@@ -313,6 +313,23 @@ async fn every_first_disk_is_replaced() {
     assert_eq!(fleet.http_client(1).value("k").await.unwrap(), "v");
 }
 
+/// A founder that returns on a new disk keeps no replica of a controller that has gone on without it. That one would lag for ever.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replaced_founder_closes_its_controller_replica() {
+    let fleet = Fleet::start(Settings::default()).await;
+    dead_after(&fleet.http_client(1), r#"{"dead_after_ms":5000}"#).await;
+    join(&fleet, 4, &[1]).await;
+    fleet.stop_node(3).await;
+    voters_are(&fleet.http_client(1), &[1, 2, 4]).await;
+    fleet.set_disk(3, SimulatedDisk::new());
+    fleet.try_start(3, fleet.settings.node_config(3, NODES)).await.unwrap();
+    fleet.ready(3).await;
+    eventually("n3 has no replica of the controller", async || {
+        fleet.node(3).watch().log_outline(proto::GroupId::CONTROLLER, 0).is_none().then_some(())
+    })
+    .await;
+}
+
 /// Once other nodes have replaced all founders, `members` may name them: such a node comes back on a new disk, and a node that the
 /// cluster does not know is sent to `--join`.
 #[tokio::test(flavor = "multi_thread")]
