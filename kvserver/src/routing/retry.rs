@@ -84,6 +84,8 @@ struct PendingOperation {
     unknown: bool,
     /// Whether the last attempt hit a moving shard, for which the router has already waited.
     moving: bool,
+    /// Why the last attempt at a read has failed inside a node, as on a lost value.
+    failure: Option<Box<Error>>,
 }
 
 /// Whether to retry after an error.
@@ -188,6 +190,7 @@ fn pending_operations(space: SpaceId, shards: u32, call: UnstampedCall<'_>) -> V
         stamped: stamped(at, operation),
         unknown: false,
         moving: false,
+        failure: None,
     };
     call.operations.iter().enumerate().map(pending).collect()
 }
@@ -352,6 +355,9 @@ impl<'a> StampedBatchRetryDriver<'a> {
     fn classify_error(&self, open: &mut PendingOperation, error: Error) -> RetryDecision {
         let is_read = self.call.operations[open.at].is_read();
         open.moving = matches!(error.code, Code::WrongGroup { .. });
+        // A retry that the deadline cuts short must not hide the cause.
+        let error = open.failure.take().filter(|_| error.code == Code::Timeout).map_or(error, |cause| *cause);
+        open.failure = (is_read && error.code == Code::Internal).then(|| Box::new(error.clone()));
         match error.code {
             // Only the machine returns these, and it repeats its first reply to a stamp, so this is the outcome regardless
             // of earlier attempts.

@@ -115,6 +115,13 @@ async fn single_reply(
     answers.remove(0).map_err(|error| (error.code, error.outcome))
 }
 
+/// A read reports why it has failed, although its last attempt only ran out of time.
+#[tokio::test(start_paused = true)]
+async fn a_timeout_hides_no_cause() {
+    let script = ScriptedRouter::new([vec![none(Code::Internal)], vec![none(Code::Timeout)]]);
+    assert_eq!(single_reply(&script, get("k")).await, Err((Code::Internal, FailureOutcome::None)));
+}
+
 /// A write keeps one stamp through every kind of failed attempt, until the machine answers.
 #[tokio::test(start_paused = true)]
 async fn a_write_keeps_its_stamp() {
