@@ -6,3 +6,6 @@ pub(crate) mod path;
 pub(crate) mod point_name;
 pub(crate) mod s3;
 pub(crate) mod stream;
+
+/// The file whose presence makes a folder a backup.
+pub(crate) const MANIFEST: &str = "manifest.json";

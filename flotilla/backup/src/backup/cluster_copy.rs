@@ -9,7 +9,6 @@
 //! writes until that has ended, and pause again.
 
 use super::catch_up::CatchUpChunkFetcher;
-use super::files::omit_files;
 use super::group::{GroupCopyDownload, PartialGroupSnapshot, rejection_error, send_without_shards};
 use super::lost_groups::LostGroups;
 use super::pacing::BackupPacer;
@@ -18,7 +17,7 @@ use crate::cluster::space_list::{
     SpaceListFetcher, check_matches_known_spaces, check_no_restore, check_online,
 };
 use crate::error::{BackupCopyError, Error, Result};
-use crate::kinds::find_space_id;
+use crate::kinds::{find_space_id, is_bulk_space};
 use crate::observer::Progress;
 use crate::random_id::random_u64;
 use client::Client;
@@ -29,7 +28,7 @@ use futures_util::stream::FuturesUnordered;
 use key_files::backup_entry::EntrySortKey;
 use kvserver::service::{ReplicaBackupReply, SpaceJson};
 use operations::BackupStep;
-use proto::{Epoch, GroupId, GroupKnownSpaces, NodeId, ShardId, ShardSet, ShardState};
+use proto::{Epoch, GroupId, GroupKnownSpaces, NodeId, ShardId, ShardSet, ShardState, SpaceId};
 use raftstore::{SystemClock, WallClockSource};
 use std::borrow::Borrow;
 use std::cell::Cell;
@@ -433,6 +432,14 @@ fn find_incomplete_tree(groups: &[GroupCopyDownload], moment: &BackupClusterMeta
         }
     }
     None
+}
+
+/// Makes the snapshot treat the bulk spaces as removed.
+fn omit_files(moment: &mut BackupClusterMetadata) {
+    let all = moment.listed.clone();
+    for space in moment.listed.extract_if(.., |space| is_bulk_space(&all, &space.name)) {
+        moment.spaces.live.remove(&SpaceId(space.id));
+    }
 }
 
 fn no_leader_error(group: GroupId) -> BackupCopyError {

@@ -1,6 +1,5 @@
 //! Copies chunks into a backup. Blobs are immutable, so an incremental backup copies only the chunks that its base lacks.
 
-use super::cluster_copy::BackupClusterMetadata;
 use super::pacing::BackupPacer;
 use crate::cluster::chunk_client::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, ChunkClient};
 use crate::error::{Error, Result};
@@ -8,12 +7,10 @@ use crate::format::damage::ChunkSet;
 use crate::format::packs::PackWriter;
 use crate::format::parts::PartChecksum;
 use crate::format::stored_files::StoredFiles;
-use crate::kinds::is_bulk_space;
 use crate::observer::{Observer, Stage};
 use crate::store::path::BackupPath;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use proto::SpaceId;
 use service_host::chunks::{Blob, read_chunk_offline};
 use std::path::PathBuf;
 
@@ -42,14 +39,6 @@ impl ChunkSource<'_> {
                 read_chunk_offline(folders, blob, number).map_err(|error| Error::Failed(format!("cannot read {error}")))
             }
         }
-    }
-}
-
-/// Makes the snapshot treat the bulk spaces as removed.
-pub(crate) fn omit_files(moment: &mut BackupClusterMetadata) {
-    let all = moment.listed.clone();
-    for space in moment.listed.extract_if(.., |space| is_bulk_space(&all, &space.name)) {
-        moment.spaces.live.remove(&SpaceId(space.id));
     }
 }
 

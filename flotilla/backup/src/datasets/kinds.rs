@@ -1,6 +1,7 @@
 //! The kinds of datasets that this build has.
 
 use super::space_kind::SpaceKind;
+use super::space_roles::SpaceRoles;
 use crate::error::{Error, Result};
 use service_catalog::all_services;
 use service_host::dataset::DatasetKind;
@@ -13,7 +14,6 @@ pub(crate) const BUCKET: &str = "bucket";
 pub(crate) const TOPIC: &str = "topic";
 
 /// Each kind once, though several services may declare it.
-#[derive(Clone)]
 pub(crate) struct DatasetKinds(pub(super) Vec<Rc<dyn DatasetKind>>);
 
 impl DatasetKinds {
@@ -23,7 +23,7 @@ impl DatasetKinds {
         let mut kinds = Self(declared.filter(|kind| names.insert(kind.name())).map(Rc::from).collect());
         // Trees belong to the state machine, so every build has them.
         kinds.0.push(Rc::new(tree_restore::TreeDatasetKind));
-        kinds.0.push(Rc::new(SpaceKind::new(kinds.clone())));
+        kinds.0.push(Rc::new(SpaceKind::new(SpaceRoles::new(kinds.0.clone()))));
         kinds
     }
 
@@ -39,5 +39,12 @@ impl DatasetKinds {
         let own =
             self.0.iter().find(|kind| name == SPACE && kind.name() == dataset && kind.owns_space(dataset));
         own.map_or_else(|| self.find(name), Ok)
+    }
+}
+
+impl SpaceRoles {
+    /// By all kinds of this build.
+    pub(crate) fn all() -> Self {
+        Self::new(DatasetKinds::all().0)
     }
 }

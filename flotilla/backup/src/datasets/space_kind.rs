@@ -3,7 +3,6 @@
 //! It lists any space, but restores only those that no other kind owns. The restore itself creates spaces and raises sequences,
 //! because neither is a key. A space that exists keeps its rules.
 
-use super::kinds::DatasetKinds;
 use super::space_roles::{SpaceRole, SpaceRoles};
 use super::space_writer::SpaceWriter;
 use crate::node_keys::NodeKeyFilter;
@@ -26,8 +25,8 @@ pub(crate) struct SpaceKind {
 impl SpaceKind {
     pub(crate) const NAME: &str = "space";
 
-    pub(crate) fn new(others: DatasetKinds) -> Self {
-        Self { roles: SpaceRoles::new(others), node_keys: NodeKeyFilter::new() }
+    pub(crate) fn new(roles: SpaceRoles) -> Self {
+        Self { roles, node_keys: NodeKeyFilter::new() }
     }
 
     /// It also stands for the space itself, which a restore creates or deletes. Only users' spaces come and go.

@@ -1,10 +1,10 @@
 //! Whose each space is, and so whether it can be put back key by key. All of it follows from the services' declarations.
 
-use super::kinds::DatasetKinds;
 use kvserver::service::{AccessJson, SpaceJson};
 use proto::is_space_name;
 use service_catalog::{all_data_kinds, all_services, missing_feature};
-use service_host::dataset::PlainSpace;
+use service_host::dataset::{DatasetKind, PlainSpace};
+use std::rc::Rc;
 
 /// What a space is to a restore of parts.
 #[derive(Clone, Copy, Debug)]
@@ -21,18 +21,14 @@ pub(crate) enum SpaceRole {
 
 /// See the module.
 pub(crate) struct SpaceRoles {
-    kinds: DatasetKinds,
+    kinds: Vec<Rc<dyn DatasetKind>>,
     plain: Vec<PlainSpace>,
     /// The spaces of all data kinds.
     declared: Vec<&'static str>,
 }
 
 impl SpaceRoles {
-    pub(crate) fn all() -> Self {
-        Self::new(DatasetKinds::all())
-    }
-
-    pub(super) fn new(kinds: DatasetKinds) -> Self {
+    pub(super) fn new(kinds: Vec<Rc<dyn DatasetKind>>) -> Self {
         let plain = all_services().iter().filter_map(|service| service.plain_space()).collect();
         let declared =
             all_data_kinds().iter().flat_map(|kind| kind.spaces()).map(|space| space.name).collect();
@@ -41,7 +37,7 @@ impl SpaceRoles {
 
     /// The name of the kind whose datasets `space` holds.
     pub(crate) fn find_owner(&self, space: &str) -> Option<&'static str> {
-        self.kinds.0.iter().find(|kind| kind.owns_space(space)).map(|kind| kind.name())
+        self.kinds.iter().find(|kind| kind.owns_space(space)).map(|kind| kind.name())
     }
 
     /// Says why a restore cannot write `space` key by key.
@@ -101,7 +97,7 @@ mod tests {
     /// Users' and services' data goes back. What secures the cluster, or describes the present, stays.
     #[test]
     fn every_space_has_its_role() {
-        let roles = SpaceRoles::new(DatasetKinds(Vec::new()));
+        let roles = SpaceRoles::new(Vec::new());
         for space in "default app.shop files".split(' ') {
             assert!(matches!(roles.role_of(space), SpaceRole::User), "{space}");
         }

@@ -1,6 +1,5 @@
 //! Writes numbered files in a folder. Each is closed at a fixed size, so that damage is confined to it.
 
-use super::parts::PartChecksum;
 use crate::error::Result;
 use crate::store::path::BackupPath;
 use crate::store::stream::ChecksumWriter;
@@ -8,6 +7,13 @@ use std::io;
 
 /// The size of a file's contents, before compression, at which it is closed.
 pub(super) const FILE_BYTES: u64 = 64 << 20;
+
+/// A finished file's name and checksum.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct PartChecksum {
+    pub(crate) name: String,
+    pub(crate) sha256: String,
+}
 
 /// An open file of a series.
 pub(crate) trait SeriesFile: Sized {

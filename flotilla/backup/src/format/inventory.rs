@@ -3,7 +3,6 @@
 //! Owners decide which blobs a backup has, not the records in the chunk space: a record may have outlived its owner, and the other
 //! way round. Memory grows by some 100 bytes for each blob.
 
-use super::manifest::{StoredBackup, merge_chain};
 use super::merge::SortedEntrySource;
 use crate::error::Result;
 use crate::kinds::blob_owners;
@@ -80,11 +79,6 @@ impl BackupInventory {
             found.blobs.extend(&found.recorded);
         }
         Ok(found)
-    }
-
-    /// That of a `chain` of backups, or of its latest links.
-    pub(crate) async fn of_chain(chain: &[StoredBackup], observer: &dyn Observer) -> Result<Self> {
-        Self::read(&chain[0].manifest.spaces, merge_chain(chain)?, observer, |_, _, _| ()).await
     }
 
     /// The size of all blobs; `None` without any.

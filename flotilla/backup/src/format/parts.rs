@@ -6,6 +6,7 @@
 //!
 //! Sort keys must be strictly increasing: merging relies on it.
 
+pub(crate) use super::file_series::PartChecksum;
 use super::file_series::{FILE_BYTES, FileSeries, SeriesFile};
 use super::gzip::{GzipReader, ParallelGzipWriter};
 use super::merge::SortedEntrySource;
@@ -22,13 +23,6 @@ const MAGIC: &[u8; 18] = b"flotilla backup 1\n";
 
 /// How many parts a reader that reads ahead has open. Each buffers that fraction of a part, which keeps all their threads busy.
 const READ_AHEAD_PARTS: usize = 2;
-
-/// A finished part's name and checksum.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct PartChecksum {
-    pub(crate) name: String,
-    pub(crate) sha256: String,
-}
 
 pub(crate) fn file_names(files: &[PartChecksum]) -> Vec<String> {
     files.iter().map(|file| file.name.clone()).collect()

@@ -9,6 +9,7 @@ use super::manifest::{StoredBackup, merge_chain};
 use super::packs::{PackEntryHeader, PackReader};
 use crate::cluster::chunk_client::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX};
 use crate::error::{Error, Result};
+use crate::observer::Observer;
 use crate::store::path::BackupPath;
 use bytes::Bytes;
 use service_host::chunks::{Blob, BlobId};
@@ -20,6 +21,14 @@ pub(crate) struct StoredFiles {
     /// Each blob's length.
     blobs: BTreeMap<BlobId, u64>,
     packs: Vec<BackupPath>,
+}
+
+/// That of a `chain` of backups, or of its latest links.
+pub(crate) async fn read_inventory(
+    chain: &[StoredBackup],
+    observer: &dyn Observer,
+) -> Result<BackupInventory> {
+    BackupInventory::read(&chain[0].manifest.spaces, merge_chain(chain)?, observer, |_, _, _| ()).await
 }
 
 impl StoredFiles {

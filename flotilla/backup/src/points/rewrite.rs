@@ -7,12 +7,11 @@ use super::catalog::PointCatalog;
 use super::compaction_plan::PointRewrite;
 use crate::error::Result;
 use crate::format::draft::PartialBackupGuard;
-use crate::format::inventory::BackupInventory;
 use crate::format::manifest::{BackupFileContents, BackupManifest, StoredBackup, merge_chain};
 use crate::format::merge::{PeekableEntries, SortedEntrySource};
 use crate::format::packs::{PackReader, PackWriter};
 use crate::format::parts::{BackupPartReader, BackupPartWriter, PartChecksum, corruption_error, file_names};
-use crate::format::stored_files::StoredFiles;
+use crate::format::stored_files::{StoredFiles, read_inventory};
 use crate::observer::Observer;
 use crate::store::path::BackupPath;
 use crate::store::point_name::{PointKey, PointName};
@@ -130,11 +129,11 @@ impl RewriteInput<'_> {
         // A chunk arrives together with a change of its owner, unless the base had lost it.
         let is_base_whole = self.base.is_none_or(|base| base.manifest.damage.is_none());
         let inventory =
-            BackupInventory::of_chain(if is_base_whole { self.merged } else { self.chain }, observer).await?;
+            read_inventory(if is_base_whole { self.merged } else { self.chain }, observer).await?;
         let mut blobs = inventory.recorded;
         blobs.extend(inventory.blobs);
         if is_base_whole && !self.compared.is_empty() {
-            let in_base = BackupInventory::of_chain(self.compared, observer).await?.blobs;
+            let in_base = read_inventory(self.compared, observer).await?.blobs;
             blobs.retain(|blob, _| !in_base.contains_key(blob));
         }
         let files = StoredFiles::new(blobs, self.merged);

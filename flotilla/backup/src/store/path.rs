@@ -1,5 +1,6 @@
 //! The address of a backup's folder or file, on this machine or in a bucket, with what it takes to read it.
 
+pub(crate) use super::MANIFEST;
 use super::encryption::{BackupKey, FileCipher, Passphrase};
 use super::point_name::PointName;
 use super::s3::{S3Bucket, S3Folder, S3FolderLock};
@@ -11,8 +12,6 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, io};
-
-pub(crate) const MANIFEST: &str = "manifest.json";
 
 /// A folder or file on this machine or in a bucket. It also holds the credentials and the passphrase.
 #[derive(Clone, Default)]
@@ -200,15 +199,18 @@ impl BackupPath {
 
     /// Durably creates a local folder and its parents. A bucket needs none.
     pub(crate) fn create_folder(&self) -> Result<()> {
-        if self.is_remote() || self.address.is_dir() {
+        self.create_with_parents().map_err(self.cannot("create"))
+    }
+
+    fn create_with_parents(&self) -> io::Result<()> {
+        if self.is_remote() || self.address.file_name().is_none() || self.address.is_dir() {
             return Ok(());
         }
-        self.parent().create_folder()?;
-        let created = match std::fs::create_dir(&self.address) {
+        self.parent().create_with_parents()?;
+        match std::fs::create_dir(&self.address) {
             Err(error) if !self.address.is_dir() => Err(error),
             _ => self.sync_parent(),
-        };
-        created.map_err(self.cannot("create"))
+        }
     }
 
     pub(crate) fn sync_parent(&self) -> io::Result<()> {

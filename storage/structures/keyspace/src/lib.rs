@@ -77,6 +77,7 @@ mod lane_tasks;
 mod large_data_tests;
 mod limits;
 mod lists;
+mod lost_values;
 mod member_key;
 mod memory;
 mod outage;

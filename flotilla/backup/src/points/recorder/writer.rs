@@ -17,10 +17,9 @@ use crate::backup::snapshot::{commit_contents, find_damage};
 use crate::error::Result;
 use crate::format::damage::{BackupDamage, ChunkSet};
 use crate::format::draft::PartialBackupGuard;
-use crate::format::inventory::BackupInventory;
 use crate::format::manifest::{BackupManifest, StoredBackup};
 use crate::format::parts::PartChecksum;
-use crate::format::stored_files::StoredFiles;
+use crate::format::stored_files::{StoredFiles, read_inventory};
 use crate::observer::{Observer, Stage, report_liveness};
 use crate::report::BackupReport;
 use crate::store::path::BackupPath;
@@ -248,7 +247,7 @@ async fn find_missing_chunks(
     let mut missing = files.missing_chunks().await?;
     if !inherited.is_empty() && !missing.is_empty() {
         let progress = observer.begin_stage(Stage::VerifyFiles);
-        let owned = BackupInventory::of_chain(inherited, observer);
+        let owned = read_inventory(inherited, observer);
         let stored = StoredFiles::new(report_liveness(&*progress, owned).await?.blobs, inherited);
         let lost = report_liveness(&*progress, stored.missing_chunks()).await?;
         missing.retain(|chunk| !stored.contains(files.blob(chunk.0)) || lost.contains(chunk));

@@ -5,8 +5,8 @@
 
 use super::bucket::{S3Bucket, S3Listing, none_if_missing};
 use super::transport::{S3Payload, header_time_ms};
+use crate::store::MANIFEST;
 use crate::store::encryption::random_hex;
-use crate::store::path::MANIFEST;
 use bytes::Bytes;
 use reqwest::header::{DATE, LAST_MODIFIED};
 use serde::{Deserialize, Serialize};

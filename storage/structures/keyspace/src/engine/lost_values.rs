@@ -8,31 +8,8 @@ use crate::read_cache::StoreKey;
 use crate::unit::AtomicCommandBatch;
 use client::{Client, Error};
 use common::btree::CollectBTree;
-use proto::{LostValuePage, LostValueQuery};
-use service_host::{Host, LostValueSource};
-use std::fmt;
-use std::sync::Arc;
+use proto::LostValueQuery;
 use tokio::time::timeout;
-
-/// Asks the groups' leaders about lost values.
-pub(super) struct LostValues(Arc<LostValueSource>);
-
-impl LostValues {
-    pub(super) fn new(host: &Host) -> Self {
-        Self(host.lost_value_source().clone())
-    }
-
-    /// `None` if a group cannot tell in time. The command then fails as it would have, and says why.
-    async fn query(&self, query: LostValueQuery) -> Option<LostValuePage> {
-        timeout(2 * STALL_TIME, (self.0)(query)).await.ok()?.ok()
-    }
-}
-
-impl fmt::Debug for LostValues {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("LostValues")
-    }
-}
 
 impl CommandEngine {
     /// Removes all keys of database `db` through `client`; atomically if they are few.
