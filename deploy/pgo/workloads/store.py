@@ -77,6 +77,8 @@ def recovery(cluster: TrainingCluster) -> Rounds:
             group = json.loads(cluster.command("shard", "show", shard, "--output=json"))["group"]
             cluster.command("shard", "move", shard, f"--to={2 if group == 1 else 1}")
         cluster.command("shard", "wait")
+    if cluster.topology.is_secure:
+        cluster.command("token", "recovery-key", f"--to={cluster.folder / 'recovery-key'}")
     cluster.command("backup", str(cluster.folder / "backup"), "--without-files")
     for node in cluster.ids:
         cluster.stop_node(node)
