@@ -2,7 +2,6 @@
 
 mod bolt;
 mod snapshot;
-mod sorter;
 #[cfg(test)]
 mod tests;
 

@@ -4,9 +4,10 @@
 //! their keys into another. Chunks stay in their packs.
 
 use super::chunk_index::ChunkIndex;
-use super::record_file::{KeyedRecord, RecordRun, RecordWriter, decode_value, encode_value};
+use super::temporary_files::{create_record_file, decode_value, encode_value, new_sorter};
+use common::external_sort::{KeyedRecord, RecordRun};
 use super::selector::{KeyFilter, SelectorSet};
-use super::sorter::{RecordSorter, SortedTable};
+use super::sorted_table::SortedTable;
 use super::space_roles::describe_space_rules;
 use crate::check::verify_backups;
 use crate::error::{Error, Result};
@@ -172,8 +173,9 @@ async fn copy_needed_keys(
     let manifest = &chain[0].manifest;
     let spaces = manifest.spaces.iter().map(|space| (space.id, space.name.as_str())).collect_map();
     let progress = observer.begin_stage(Stage::ReadKeys(manifest.keys));
-    let (mut entries, mut keys, mut values) =
-        (merge_chain(chain)?, RecordSorter::default(), RecordWriter::new()?);
+    let mut entries = merge_chain(chain)?;
+    let mut keys = new_sorter();
+    let mut values = create_record_file()?;
     while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
         consume_budget().await;
         let Some(KeyOrSequenceValue::Key { value, version, stay: expiry }) = held else { continue };
@@ -184,7 +186,7 @@ async fn copy_needed_keys(
             values.append_bytes(&value)?;
         }
     }
-    Ok((SortedTable::write(keys.into_sorted().await?).await?, values.finish_run()?))
+    Ok((SortedTable::write(keys.into_sorted()?).await?, values.finish_run()?))
 }
 
 #[cfg(test)]

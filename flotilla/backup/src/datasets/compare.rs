@@ -1,7 +1,8 @@
 //! Compares the datasets of two views, one after the other. All changes go to one temporary file.
 
 use super::expansion::DatasetPair;
-use super::record_file::{RecordReader, RecordRun, RecordWriter, decode_value, encode_value};
+use super::temporary_files::{create_record_file, decode_value, encode_value};
+use common::external_sort::{RecordReader, RecordRun, RecordWriter};
 use super::sorted_items::SortedItems;
 use crate::error::{Error, Result};
 use common::units::format_bytes;
@@ -164,7 +165,8 @@ pub(crate) async fn compare_datasets(
     options: CompareOptions,
     on_item: &dyn Fn(),
 ) -> Result<Comparison> {
-    let (mut file, mut datasets) = (RecordWriter::new()?, Vec::new());
+    let mut file = create_record_file()?;
+    let mut datasets = Vec::new();
     let views = (wanted, current);
     for pair in pairs {
         let rename = |item| {

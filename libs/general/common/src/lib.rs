@@ -11,6 +11,8 @@ pub mod btree;
 pub mod decompression;
 pub mod error;
 pub mod escape;
+#[cfg(feature = "external-sort")]
+pub mod external_sort;
 #[cfg(feature = "glob")]
 pub mod glob;
 pub mod hex;

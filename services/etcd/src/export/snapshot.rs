@@ -1,9 +1,9 @@
 //! etcd's snapshot: a bbolt database, followed by its SHA-256. The buckets are those of etcd 3.4, which later releases upgrade.
 
 use super::bolt::BoltWriter;
-use super::sorter::ExternalSorter;
 use crate::messages::{KeyValue, PermissionMessage, UserAddOptions};
 use access::etcd::{EtcdUserDirectory, ROOT};
+use common::external_sort::RecordSorter;
 use common::path::parent_folder;
 use prost::Message;
 use service_cli::atomic_file::{AtomicFile, SECRET};
@@ -14,13 +14,16 @@ use std::path::Path;
 
 const COPY_BUFFER_BYTES: usize = 256 << 10;
 
+/// A tree lists by key and etcd stores by revision, so the export sorts in this much memory. Tests merge many runs.
+const SORT_BUFFER_BYTES: usize = if cfg!(test) { 64 << 10 } else { 32 << 20 };
+
 pub(super) struct EtcdSnapshotWriter {
     output: AtomicFile,
-    /// By revision, and a number that tells the keys of one revision apart.
-    keys: ExternalSorter,
+    /// By their keys in the snapshot: the revision, and a number that tells the keys of one revision apart.
+    keys: RecordSorter,
     key_count: u64,
     /// By id and the complement of the TTL, so that the longest is first.
-    leases: ExternalSorter,
+    leases: RecordSorter,
 }
 
 #[derive(Default)]
@@ -65,19 +68,21 @@ impl EtcdSnapshotWriter {
     pub(super) fn create(path: &Path) -> io::Result<Self> {
         let output = AtomicFile::create_replacement(path, SECRET)?;
         let folder = parent_folder(&output.place);
-        let (keys, leases) = (ExternalSorter::new(folder)?, ExternalSorter::new(folder)?);
+        let keys = RecordSorter::new(folder, SORT_BUFFER_BYTES);
+        let leases = RecordSorter::new(folder, SORT_BUFFER_BYTES);
         Ok(Self { output, keys, key_count: 0, leases })
     }
 
     /// etcd keeps a key for ever if its lease is missing. So a lease that is never added gets TTL 0, which etcd raises to its minimum.
     pub(super) fn add_key(&mut self, kv: &KeyValue) -> io::Result<()> {
-        self.keys.push((kv.mod_revision.cast_unsigned(), self.key_count), kv.encode_to_vec())?;
+        self.keys.add_record(encode_revision(kv.mod_revision.cast_unsigned(), self.key_count), kv.encode_to_vec())?;
         self.key_count += 1;
         if kv.lease == 0 { Ok(()) } else { self.add_lease(kv.lease, 0) }
     }
 
     pub(super) fn add_lease(&mut self, id: i64, ttl_s: u64) -> io::Result<()> {
-        self.leases.push((id.cast_unsigned(), !ttl_s), Vec::new())
+        let key = [id.to_be_bytes(), (!ttl_s).to_be_bytes()].concat();
+        Ok(self.leases.add_record(key, SnapshotLease { id, ttl_s }.encode_to_vec())?)
     }
 
     pub(super) fn key_count(&self) -> u64 {
@@ -87,19 +92,22 @@ impl EtcdSnapshotWriter {
     /// Returns the file to commit, and the number of leases. It is marked as compacted at `revision`, which makes etcd start there.
     pub(super) fn finish(mut self, revision: u64, users: &ExportedUsers) -> io::Result<(AtomicFile, u64)> {
         let mut bolt = BoltWriter::new(tempfile::tempfile_in(parent_folder(&self.output.place))?);
-        self.keys.merge(&mut |(main, sub), kv| bolt.put(&encode_revision(main, sub), kv))?;
+        let mut keys = self.keys.into_sorted()?;
+        while let Some((revision, kv)) = keys.next_record()? {
+            bolt.put(&revision, kv)?;
+        }
         bolt.finish_bucket("key")?;
-        let (mut previous, mut leases) = (None::<u64>, 0);
-        self.leases.merge(&mut |(id, complement), _| {
-            if previous.replace(id) == Some(id) {
-                return Ok(());
+        let mut sorted_leases = self.leases.into_sorted()?;
+        let mut previous_id = Vec::new();
+        let mut leases = 0;
+        while let Some((mut id, lease)) = sorted_leases.next_record()? {
+            id.truncate(size_of::<i64>());
+            if id != previous_id {
+                bolt.put(&id, lease)?;
+                leases += 1;
+                previous_id = id;
             }
-            leases += 1;
-            bolt.put(
-                &id.to_be_bytes(),
-                SnapshotLease { id: id.cast_signed(), ttl_s: !complement }.encode_to_vec(),
-            )
-        })?;
+        }
         bolt.finish_bucket("lease")?;
         bolt.put(b"finishedCompactRev", encode_revision(revision, 0))?;
         bolt.put(b"scheduledCompactRev", encode_revision(revision, 0))?;
