@@ -189,6 +189,8 @@ struct RetryingCall<'c> {
     /// The attempt that is queued or in flight.
     current: Option<Arc<CallAttempt>>,
     last: Option<AttemptFailure>,
+    /// Why a read has failed inside a node, as on a lost value. Later attempts may only time out, which must not hide that.
+    internal_failure: Option<Box<str>>,
     /// The call ends once this no longer holds.
     send_condition: Option<Arc<SendCondition>>,
 }
@@ -212,6 +214,7 @@ impl<'c> RetryingCall<'c> {
             unsettled: false,
             current: None,
             last: None,
+            internal_failure: None,
             send_condition: None,
         }
     }
@@ -278,6 +281,9 @@ impl<'c> RetryingCall<'c> {
                 continue;
             }
             self.unsettled |= self.is_write() && fault.outcome == FailureOutcome::Unknown;
+            if fault.code == Code::Internal && !self.is_write() {
+                self.internal_failure = Some(fault.message.as_str().into());
+            }
             if fault.cause == AttemptFailureCause::Isolated {
                 self.last = Some(fault);
                 continue;
@@ -434,8 +440,14 @@ impl<'c> RetryingCall<'c> {
     }
 
     fn unanswered_error(&self) -> Error {
-        let last =
-            self.last.as_ref().map_or_else(|| "deadline passed".to_owned(), AttemptFailure::describe_failure);
+        let last = match (&self.last, &self.internal_failure) {
+            (None, _) => "deadline passed".to_owned(),
+            (Some(fault), Some(earlier)) if fault.code != Code::Internal => {
+                let message = format!("{}; before that: {earlier}", fault.message);
+                AttemptFailure { message, ..fault.clone() }.describe_failure()
+            }
+            (Some(fault), _) => fault.describe_failure(),
+        };
         Error::unanswered(self.attempts, last, self.unsettled)
     }
 }

@@ -25,6 +25,23 @@ async fn unanswered_calls_end_at_the_deadline() {
     assert_eq!((read.outcome(), read.retryable()), (FailureOutcome::None, true), "{read}");
 }
 
+/// A read that fails inside the nodes says why, even if its last attempts time out.
+#[tokio::test(start_paused = true)]
+async fn a_timeout_hides_no_cause() {
+    let network = Network::calm();
+    let client = with_deadline(&network, Duration::from_secs(30)).await;
+    network.state().lost.insert(b"k");
+    let stall = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let mut state = network.state();
+        let groups = state.owners;
+        state.stalled.extend(groups);
+    };
+    let (read, ()) = tokio::join!(client.get("k"), stall);
+    let error = read.unwrap_err().to_string();
+    assert!(error.contains("value cannot be read from disk"), "{error}");
+}
+
 /// An idempotent write has an unknown outcome if every reply was lost, and no effect if no node was reached; a read never
 /// has an effect.
 #[tokio::test(start_paused = true)]

@@ -68,6 +68,8 @@ pub struct State {
     pub stalled: BTreeSet<u64>,
     /// Keys that a pending transaction holds.
     pub locked: BTreeSet<&'static [u8]>,
+    /// Keys whose values no replica can read.
+    pub lost: BTreeSet<&'static [u8]>,
     /// Nodes that refuse connections.
     pub down: BTreeSet<u64>,
     /// Followers forward instead of answering "not leader".
@@ -113,6 +115,7 @@ impl Network {
             hung: BTreeSet::new(),
             stalled: BTreeSet::new(),
             locked: BTreeSet::new(),
+            lost: BTreeSet::new(),
             down: BTreeSet::new(),
             forwarding: false,
             refusals: Vec::new(),
@@ -348,7 +351,8 @@ impl State {
             return Some(Err(Error::new(Code::NoLeader, "election under way")));
         }
         if item.operation.is_read() {
-            return None;
+            let is_lost = item.operation.key().is_some_and(|key| self.lost.contains(key));
+            return is_lost.then(|| Err(Error::new(Code::Internal, "value cannot be read from disk")));
         }
         let shard = shard_of(item.operation.key().expect("writes have keys"), SHARDS);
         let answer = self.machine.write(shard, item);
