@@ -165,8 +165,8 @@ pub use offline::{OfflineDisk, OfflineReplica, OfflineValues, OfflineVoters};
 pub use pause::{ProcessPauseStopwatch, spawn_pause_detector};
 pub use probe::PeerAddressProbe;
 pub use raftstore_machine::{
-    ApplyContext, COPY_LAST_BYTES, ChunkSplitter, ColdValue, EvictionStep, HashStep, LoadError, Machine,
-    MachineCopyId, PIECE_BYTES_MAX, PartialChunk, SnapshotChunk, StateHash, TieredMachine, ValueAddress,
+    ApplyContext, COPY_LAST_BYTES, ColdValue, EvictionStep, HashStep, LoadError, Machine, MachineCopyId,
+    PIECE_BYTES_MAX, PartialChunk, SnapshotChunk, SnapshotChunkCodec, StateHash, TieredMachine, ValueAddress,
     ValueAppender, ValueCaching, ValueDeduplicator, ValueHasher, ValueLocation, ValueUsage, hash_record,
     panic_unreadable_command,
 };

@@ -16,7 +16,7 @@ use super::state::KvMachine;
 use super::value::{StoredValue, VersionedValue};
 use proto::{Revision, ShardId, ShardState, SpaceId, Version};
 use raftstore_machine::mutation::{Mutation, is_on};
-use raftstore_machine::{MissingValue, ValueLocation};
+use raftstore_machine::{MissingValueCause, ValueLocation};
 use std::borrow::Cow;
 
 type RecordInSpace<'a> = (SpaceId, MachineStateRecord<'a>);
@@ -94,7 +94,7 @@ impl KvMachine {
                 Err("removal of a session that does not exist".into())
             }
             MachineStateRecord::KeyLost { shard, key } => {
-                self.mark_missing((shard, space, key), MissingValue::Unsent)
+                self.mark_missing((shard, space, key), MissingValueCause::Unsent)
             }
             MachineStateRecord::KeyAbsent { .. } => {
                 Err("the copy of a machine is made by one machine".into())
@@ -113,7 +113,7 @@ impl KvMachine {
     fn mark_missing(
         &mut self,
         (id, space, key): (ShardId, SpaceId, &[u8]),
-        why: MissingValue,
+        why: MissingValueCause,
     ) -> Result<(), String> {
         let Some(&VersionedValue { value: StoredValue::Unwritten(ref bytes), version, created, modified }) =
             self.find_entry(id, space, key).map(|found| found.entry)
@@ -177,7 +177,7 @@ impl KvMachine {
                     return Err("a shard's copy says where the shard is in its life".into());
                 }
                 (MachineStateRecord::KeyLost { shard, key }, _) if shard == id => {
-                    self.mark_missing((shard, space, key), MissingValue::Lost)?;
+                    self.mark_missing((shard, space, key), MissingValueCause::Lost)?;
                     continue;
                 }
                 (record, _) => record,

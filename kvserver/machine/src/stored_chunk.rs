@@ -14,12 +14,14 @@ pub(super) fn move_values_to_files(
     received: &[u8],
     mut store: impl FnMut(ValueId<'_>, Option<&[u8]>) -> StoredValue,
 ) -> Result<Vec<u8>, String> {
+    // A marker follows its placeholder, which must not be stored meanwhile. Decoding copies no value, so a second pass is cheap.
     let mut missing = BTreeSet::new();
     for record in chunk::decode_records(received)? {
         if let (space, MachineStateRecord::KeyLost { shard, key }) = record? {
             missing.insert((shard, space, key));
         }
     }
+    let mut unmarked = missing.clone();
     let records = chunk::decode_records(received)?;
     let mut piece = ChunkWriter::continuing(&records, usize::MAX);
     for record in records {
@@ -31,6 +33,7 @@ pub(super) fn move_values_to_files(
             {
                 let id = ValueId { shard, space, key, version, modified, length: value.len() };
                 let value = (!missing.contains(&(shard, space, key))).then_some(value);
+                unmarked.remove(&(shard, space, key));
                 let entry = VersionedValue { value: store(id, value), version, created, modified };
                 let (extents, tail) = entry.value.parts();
                 piece.push_reference((shard, space, key), &entry, extents, tail);
@@ -38,6 +41,10 @@ pub(super) fn move_values_to_files(
             (_, MachineStateRecord::KeyLost { .. }) => {}
             (space, record) => piece.push_key(space, &record),
         }
+    }
+    // Its placeholder would otherwise stand as the value.
+    if !unmarked.is_empty() {
+        return Err("a lost value without a placeholder that can leave memory".into());
     }
     Ok(piece.into_bytes())
 }
@@ -63,4 +70,39 @@ pub(super) fn split_for_sending(stored: &[u8], bytes_max: usize) -> Result<Vec<P
     }
     chunks.push(piece.into_partial_chunk());
     Ok(chunks)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::{Revision, ShardId, Version};
+    use raftstore_machine::{MissingValueCause, ValueLocation};
+
+    /// A placeholder becomes a marker, or else its chunk is refused.
+    #[test]
+    fn no_placeholder_stands_as_a_value() {
+        for (length, is_accepted) in [(INLINE_BYTES_MAX, false), (INLINE_BYTES_MAX + 1, true)] {
+            let (shard, space, key) = (ShardId(0), SpaceId::DEFAULT, &b"k"[..]);
+            let (version, modified, value) = (Version(1), Revision(1), &vec![0; length]);
+            let mut writer = ChunkWriter::new(usize::MAX);
+            writer.push_key(
+                space,
+                &MachineStateRecord::Key { shard, key, value, version, created: modified, modified },
+            );
+            let mut received = writer.into_bytes();
+            chunk::mark_value_lost(
+                &mut received,
+                &ValueId { shard, space, key, version, modified, length }.encode(),
+            );
+            let stored = move_values_to_files(&received, |id, bytes| {
+                assert_eq!(bytes, None);
+                StoredValue::OnDisk(ValueLocation::missing(
+                    MissingValueCause::Unsent,
+                    id.modified.0,
+                    id.length,
+                ))
+            });
+            assert_eq!(stored.is_ok(), is_accepted, "{length}");
+        }
+    }
 }

@@ -13,7 +13,7 @@ use super::{chunk, stored_chunk};
 use proto::{ShardId, SpaceId};
 use raftstore_machine::mutation::{Mutation, is_on};
 use raftstore_machine::{
-    ChunkSplitter, ColdValue, EvictionStep, LoadError, MachineCopyId, MissingValue, SnapshotChunk,
+    ColdValue, EvictionStep, LoadError, MachineCopyId, MissingValueCause, SnapshotChunk, SnapshotChunkCodec,
     TieredMachine, ValueAppender, ValueDeduplicator, ValueLocation, ValueUsage,
 };
 use std::ops::{Bound, Range};
@@ -199,14 +199,22 @@ impl TieredMachine for KvMachine {
 
     fn move_values_to_files(&self, chunk: &[u8], store: ValueDeduplicator<'_>) -> Result<Vec<u8>, LoadError> {
         let reuse_or_write = |id: ValueId<'_>, value: Option<&[u8]>| {
-            let Some(value) = value else {
-                let marker = ValueLocation::missing(MissingValue::Unsent, id.modified.0, id.length);
-                return StoredValue::OnDisk(store(&[], Some(marker)));
-            };
             let present =
                 self.find_entry(id.shard, id.space, id.key).map(|found| found.entry).filter(|entry| {
                     id.names(entry) || is_on(Mutation::ReuseOutdatedValue) && entry.value.len() == id.length
                 });
+            // The sender's snapshot may be older than its repair of the value, from this very replica.
+            let value = match (value, present.map(|entry| entry.value.parts())) {
+                (Some(value), _) | (None, Some(([], value))) => value,
+                (None, Some((extents, tail))) => {
+                    let kept = Vec::from_iter(extents.iter().map(|extent| store(&[], Some(*extent))));
+                    return StoredValue::on_disk(&kept, tail);
+                }
+                (None, None) => {
+                    let marker = ValueLocation::missing(MissingValueCause::Unsent, id.modified.0, id.length);
+                    return StoredValue::OnDisk(store(&[], Some(marker)));
+                }
+            };
             let Some(own) = present.map(|entry| entry.value.written_parts().0).filter(|own| !own.is_empty())
             else {
                 return StoredValue::OnDisk(store(value, None));
@@ -222,8 +230,8 @@ impl TieredMachine for KvMachine {
         stored_chunk::move_values_to_files(chunk, reuse_or_write).map_err(LoadError)
     }
 
-    fn chunk_splitter(&self) -> ChunkSplitter {
-        ChunkSplitter {
+    fn chunk_codec(&self) -> SnapshotChunkCodec {
+        SnapshotChunkCodec {
             split: |chunk, bytes_max| stored_chunk::split_for_sending(chunk, bytes_max).map_err(LoadError),
             mark_missing: chunk::mark_value_lost,
         }

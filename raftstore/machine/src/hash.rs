@@ -21,14 +21,25 @@ pub type StateHash = Wrapping<u128>;
 pub struct HashStep {
     /// Those of the bytes in memory.
     pub sum: StateHash,
-    /// Those of the bytes in files, which the replica reads. Each has the term of its value's other bytes, which `sum` includes.
-    pub reads: Vec<(ColdValue, ValueHasher, StateHash)>,
+    /// Those of the bytes in files, which the replica reads.
+    pub reads: Vec<HashRead>,
     /// About how much of the state the step has passed.
     pub passed_bytes: u64,
     /// Whether these are the last terms.
     pub is_complete: bool,
     /// Whether the machine has lost state that it had yet to hash.
     pub is_interrupted: bool,
+}
+
+/// A term that needs bytes from files.
+#[derive(Clone, Debug)]
+pub struct HashRead {
+    /// Where the bytes are.
+    pub value: ColdValue,
+    /// Computes their term.
+    pub hasher: ValueHasher,
+    /// The term of the value's bytes in memory, which [`HashStep::sum`] includes.
+    pub tail: StateHash,
 }
 
 /// Computes the terms of one key's value.

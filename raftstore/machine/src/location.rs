@@ -13,7 +13,7 @@ pub const MISSING_FILE: u32 = 0;
 
 /// Why a value has reached a replica without its bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MissingValue {
+pub enum MissingValueCause {
     /// Every replica of its shard's former group had lost it.
     Lost,
     /// The sender of a snapshot could not read it there. It may have a repaired copy.
@@ -60,13 +60,13 @@ impl ValueAddress {
 
 impl ValueLocation {
     /// A location in [`MISSING_FILE`]. It depends on the key's `revision`, so that a late repair of one value does not fit the next.
-    pub fn missing(why: MissingValue, revision: u64, length: usize) -> Self {
-        let offset = (revision << 1 | u64::from(why == MissingValue::Lost)) % OFFSET_END;
+    pub fn missing(why: MissingValueCause, revision: u64, length: usize) -> Self {
+        let offset = (revision << 1 | u64::from(why == MissingValueCause::Lost)) % OFFSET_END;
         let length = u32::try_from(length).expect("a value fits into a chunk");
         Self { address: ValueAddress::new(MISSING_FILE, offset), length }
     }
 
-    /// Whether it stands for a value that [was lost](MissingValue::Lost) before it came here.
+    /// Whether it stands for a value that [was lost](MissingValueCause::Lost) before it came here.
     pub fn was_lost_before(self) -> bool {
         self.file() == MISSING_FILE && self.offset() & 1 == 1
     }

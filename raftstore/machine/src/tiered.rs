@@ -12,7 +12,7 @@ pub type ValueDeduplicator<'a> = &'a mut dyn FnMut(&[u8], Option<ValueLocation>)
 
 /// How a machine's chunks are prepared for another replica. This needs no machine.
 #[derive(Clone, Copy, Debug)]
-pub struct ChunkSplitter {
+pub struct SnapshotChunkCodec {
     /// Turns a chunk that refers to files into chunks for [`Machine::load`](crate::Machine::load), of about the given size once filled.
     pub split: fn(&[u8], usize) -> Result<Vec<PartialChunk>, LoadError>,
     /// Adds to a filled chunk that the bytes of the value with this [id](ColdValue::id) are only a placeholder.
@@ -146,7 +146,7 @@ pub trait TieredMachine {
     fn move_values_to_files(&self, chunk: &[u8], store: ValueDeduplicator<'_>) -> Result<Vec<u8>, LoadError>;
 
     /// The reverse, which needs no machine.
-    fn chunk_splitter(&self) -> ChunkSplitter;
+    fn chunk_codec(&self) -> SnapshotChunkCodec;
 
     /// Like [`Machine::load`](crate::Machine::load), for a chunk that may refer to files.
     ///

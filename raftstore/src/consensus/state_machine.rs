@@ -22,7 +22,7 @@ use crate::verification::state::VerificationState;
 use bytes::Bytes;
 use futures_util::future::join;
 use proto::{FormatLevel, GroupId};
-use raftstore_machine::{ApplyContext, ChunkSplitter, LoadError, Machine, TieredMachine, ValueUsage};
+use raftstore_machine::{ApplyContext, LoadError, Machine, SnapshotChunkCodec, TieredMachine, ValueUsage};
 use std::any::Any;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -78,7 +78,7 @@ pub(crate) struct SharedStateMachine {
     pub(crate) values: ReplicaValues,
     pub(crate) verification: VerificationState,
     /// `None` unless the machine is tiered.
-    pub(crate) splitter: Option<ChunkSplitter>,
+    pub(crate) chunk_codec: Option<SnapshotChunkCodec>,
     /// Whether the machine was freed for a snapshot. Changes only under the write lock; stays set if the load fails.
     is_loading: AtomicBool,
     /// The memory and the disk space of the current snapshot; an estimate while that is loaded.
@@ -111,7 +111,7 @@ impl SharedStateMachine {
             time,
             values,
             verification: VerificationState::default(),
-            splitter: state.machine.tiered().map(TieredMachine::chunk_splitter),
+            chunk_codec: state.machine.tiered().map(TieredMachine::chunk_codec),
             state: RwLock::new(state),
             is_loading: AtomicBool::new(false),
             snapshot_size: Mutex::default(),
@@ -235,7 +235,7 @@ impl SharedStateMachine {
     }
 
     pub(crate) fn is_tiered(&self) -> bool {
-        self.splitter.is_some()
+        self.chunk_codec.is_some()
     }
 
     /// Whether values move to files. Once true, it stays true.

@@ -301,7 +301,7 @@ impl SnapshotSink for IncomingSnapshot {
 
 impl SnapshotChunkSource for SnapshotHandle {
     fn chunk_reader(&self) -> Box<dyn SnapshotChunkReader> {
-        match self.splitter {
+        match self.chunk_codec {
             Some(split) => Box::new(InliningSnapshotReader::new(self.clone(), split)),
             None => Box::new(self.open_reader()),
         }

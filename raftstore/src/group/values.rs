@@ -10,7 +10,6 @@ use crate::values::scrub::find_unreadable;
 use crate::values::store::WAITING_REPLY_BYTES_MAX;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use proto::FormatLevel;
 use raftstore_machine::{ColdValue, Machine, PartialChunk};
 
 impl<M: Machine + ?Sized> Group<M> {
@@ -81,7 +80,7 @@ impl<M: Machine + ?Sized> Group<M> {
     /// # Errors
     /// If a value cannot be read for another reason.
     pub async fn read_chunk(&self, pinned: &PinnedChunk) -> Result<Vec<u8>, ValueReadError> {
-        let has_markers = self.inner.shared.values.store.format_level() >= FormatLevel::LOST_VALUE_MARKERS;
+        let has_markers = self.inner.shared.values.store.allows_loss_markers();
         self.fill_chunk(pinned, if has_markers { ValueReadError::is_lost } else { |_| false }).await
     }
 
@@ -90,8 +89,8 @@ impl<M: Machine + ?Sized> Group<M> {
         pinned: &PinnedChunk,
         is_marked: fn(&ValueReadError) -> bool,
     ) -> Result<Vec<u8>, ValueReadError> {
-        let Some(splitter) = self.inner.shared.splitter else { return Ok(pinned.chunk.bytes.clone()) };
-        fill_or_mark(&pinned.chunk, self.read_values(&pinned.values).await, is_marked, splitter)
+        let Some(chunk_codec) = self.inner.shared.chunk_codec else { return Ok(pinned.chunk.bytes.clone()) };
+        fill_or_mark(&pinned.chunk, self.read_values(&pinned.values).await, is_marked, chunk_codec)
     }
 
     /// Counts the values that clients have read from memory and from disk, for [`ValueStats`](crate::ValueStats).

@@ -7,7 +7,7 @@ use crate::locks::lock_mutex;
 use crate::types::SnapshotMeta;
 use crate::values::file::ValueFiles;
 use proto::GroupId;
-use raftstore_machine::ChunkSplitter;
+use raftstore_machine::SnapshotChunkCodec;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
@@ -20,7 +20,7 @@ pub(crate) struct SnapshotHandle {
     /// The bytes of all chunks.
     pub(crate) bytes: u64,
     /// Set on the way to a peer, if the chunks refer to value files.
-    pub(crate) splitter: Option<ChunkSplitter>,
+    pub(crate) chunk_codec: Option<SnapshotChunkCodec>,
     stored: Arc<StoredSnapshot>,
 }
 
@@ -62,7 +62,7 @@ impl SnapshotHandle {
             withdrawn: watch::Sender::new(false),
             damage: OnceLock::new(),
         };
-        Self { meta, bytes, splitter: None, stored: Arc::new(stored) }
+        Self { meta, bytes, chunk_codec: None, stored: Arc::new(stored) }
     }
 
     pub(crate) fn value_files(&self) -> ValueFiles {

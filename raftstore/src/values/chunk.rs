@@ -2,7 +2,7 @@
 
 use super::read::{PinnedValue, ValueReadError};
 use bytes::Bytes;
-use raftstore_machine::{ChunkSplitter, PartialChunk};
+use raftstore_machine::{PartialChunk, SnapshotChunkCodec};
 
 /// A [`PartialChunk`] with the values of its gaps pinned; see [`Group::pin_chunk`](crate::Group::pin_chunk).
 #[derive(Clone, Debug, Default)]
@@ -16,9 +16,10 @@ pub(crate) fn fill_or_mark(
     chunk: &PartialChunk,
     reads: Vec<Result<Bytes, ValueReadError>>,
     is_marked: fn(&ValueReadError) -> bool,
-    splitter: ChunkSplitter,
+    chunk_codec: SnapshotChunkCodec,
 ) -> Result<Vec<u8>, ValueReadError> {
-    let (mut values, mut missing) = (Vec::new(), Vec::new());
+    let mut values = Vec::new();
+    let mut missing = Vec::new();
     for (read, (_, gap)) in reads.into_iter().zip(&chunk.gaps) {
         values.push(match read {
             Err(error) if is_marked(&error) => {
@@ -29,6 +30,6 @@ pub(crate) fn fill_or_mark(
         });
     }
     let mut filled = chunk.fill(&values);
-    missing.into_iter().for_each(|id| (splitter.mark_missing)(&mut filled, id));
+    missing.into_iter().for_each(|id| (chunk_codec.mark_missing)(&mut filled, id));
     Ok(filled)
 }

@@ -93,6 +93,11 @@ impl SharedValueFileState {
         *self.level.borrow()
     }
 
+    /// Whether a value that every replica has lost may travel as a marker.
+    pub(crate) fn allows_loss_markers(&self) -> bool {
+        self.format_level() >= FormatLevel::LOST_VALUE_MARKERS
+    }
+
     pub(super) fn is_supported(&self) -> bool {
         self.folder.is_some()
     }

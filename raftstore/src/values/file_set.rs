@@ -68,17 +68,22 @@ impl ValueFileSet {
         self.files.values().filter(|file| file.is_damaged()).map(|file| file.number)
     }
 
-    /// The file of a location that the owner has. A command may have brought one in [`MISSING_FILE`].
+    /// The file of a location that the owner has.
     pub(crate) fn file_of(&mut self, location: ValueLocation) -> &Arc<ValueFile> {
-        if location.file() == MISSING_FILE {
-            return self.files.entry(MISSING_FILE).or_insert_with(|| self.directory.missing_file(self.group));
-        }
+        self.add_file_if_marker(location);
         self.files.get(&location.file()).expect("a value file is kept as long as a key refers to it")
+    }
+
+    /// A command may have brought a location in [`MISSING_FILE`], which the set lacks until then.
+    fn add_file_if_marker(&mut self, location: ValueLocation) {
+        if location.file() == MISSING_FILE {
+            self.files.entry(MISSING_FILE).or_insert_with(|| self.directory.missing_file(self.group));
+        }
     }
 
     pub(super) fn pin(&mut self, value: ColdValue) -> PinnedValue {
         // Only a value's first extent can be missing.
-        self.file_of(value.location);
+        self.add_file_if_marker(value.location);
         PinnedValue::new(value, &self.files).expect("a value file is kept as long as a key refers to it")
     }
 

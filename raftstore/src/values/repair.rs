@@ -162,7 +162,9 @@ impl ValueReader {
             )
         };
         let question = self.encode_question(value);
-        let (range, mut copies, mut undecided) = (value.range(), Vec::<(NodeId, Bytes)>::new(), Vec::new());
+        let range = value.range();
+        let mut copies = Vec::<(NodeId, Bytes)>::new();
+        let mut undecided = Vec::new();
         for node in members {
             match self.call_member(node, question.clone(), silent).await {
                 Some(whole) if whole.len() >= range.end => {

@@ -80,6 +80,10 @@ impl NodeValueState {
         self.directory.format_level()
     }
 
+    pub(crate) fn allows_loss_markers(&self) -> bool {
+        self.directory.allows_loss_markers()
+    }
+
     /// Lets values move to files from now on, if the disk can have any.
     pub(crate) fn enable(&self) {
         if self.directory.is_supported() {

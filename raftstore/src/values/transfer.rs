@@ -15,8 +15,7 @@ use crate::storage::snapshot::{SnapshotHandle, SnapshotReader};
 use crate::transport::{SnapshotChunkReader, SnapshotUnavailable};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use proto::FormatLevel;
-use raftstore_machine::{ChunkSplitter, PartialChunk, ValueLocation};
+use raftstore_machine::{PartialChunk, SnapshotChunkCodec, ValueLocation};
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
@@ -31,7 +30,7 @@ pub(crate) struct InliningSnapshotReader {
     /// The snapshot's files when the transfer began, which it keeps until it ends.
     files: ValueFiles,
     stored: SnapshotReader,
-    splitter: ChunkSplitter,
+    chunk_codec: SnapshotChunkCodec,
     pending: VecDeque<PartialChunk>,
 }
 
@@ -43,12 +42,12 @@ pub(crate) struct IncomingValues {
 }
 
 impl InliningSnapshotReader {
-    pub(crate) fn new(snapshot: SnapshotHandle, splitter: ChunkSplitter) -> Self {
+    pub(crate) fn new(snapshot: SnapshotHandle, chunk_codec: SnapshotChunkCodec) -> Self {
         Self {
             stored: snapshot.open_reader(),
             files: snapshot.value_files(),
             snapshot,
-            splitter,
+            chunk_codec,
             pending: VecDeque::new(),
         }
     }
@@ -69,7 +68,7 @@ impl InliningSnapshotReader {
                 return Err(unavailable(&format_args!("{} is being repaired", file.name)));
             }
             let Some(stored) = self.stored.next().await? else { return Ok(None) };
-            self.pending = (self.splitter.split)(&stored, CHUNK_BYTES).map_err(io::Error::other)?.into();
+            self.pending = (self.chunk_codec.split)(&stored, CHUNK_BYTES).map_err(io::Error::other)?.into();
         };
         let mut values = Vec::new();
         for (_, value) in &chunk.gaps {
@@ -91,14 +90,15 @@ impl InliningSnapshotReader {
                 return Err(unavailable(error));
             }
         }
-        let filled = fill_or_mark(&chunk, reads, ValueReadError::is_lost, self.splitter);
+        let filled = fill_or_mark(&chunk, reads, ValueReadError::is_lost, self.chunk_codec);
         Ok(Some(filled.map_err(|error| unavailable(&error))?.into()))
     }
 }
 
-/// The snapshot may refer to further values in such a file. The sender has repaired or overwritten those, and the receiver will too.
+/// The snapshot may refer to further values in such a file. The sender has repaired or overwritten those. The receiver keeps
+/// its own copy, or else repairs them too.
 fn is_sent_with_markers(file: &ValueFile) -> bool {
-    file.has_only_lost_values() && file.directory.format_level() >= FormatLevel::LOST_VALUE_MARKERS
+    file.has_only_lost_values() && file.directory.allows_loss_markers()
 }
 
 fn unavailable(why: &dyn std::fmt::Display) -> io::Error {

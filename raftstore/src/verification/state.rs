@@ -9,7 +9,7 @@ use super::report::{VerificationReport, VerificationRequest};
 use crate::locks::lock_mutex;
 use crate::values::read::PinnedValue;
 use crate::values::replica::ReplicaValues;
-use raftstore_machine::{HashStep, Machine, StateHash, ValueHasher};
+use raftstore_machine::{HashRead, HashStep, Machine, StateHash, ValueHasher};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Mutex;
@@ -38,8 +38,8 @@ const BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The entries that are in the log by then may fill the queue up to this. More interrupts the verification.
 const QUEUE_BYTES_MAX: usize = 8 << 20;
 
-/// The memory of a waiting read beside its value's id.
-const READ_OVERHEAD_BYTES: usize = 192;
+/// The memory of a waiting read beside its value's id: itself, and what the allocator adds to its id and its list of files.
+const READ_OVERHEAD_BYTES: usize = size_of::<PendingRead>() + 48;
 
 /// See the [module](self).
 #[derive(Default)]
@@ -227,7 +227,7 @@ impl PendingTerms {
     fn add(&mut self, step: HashStep, is_from_writes: bool, values: &ReplicaValues) {
         self.sum += step.sum;
         self.passed_bytes += step.passed_bytes;
-        for (value, hasher, tail) in step.reads {
+        for HashRead { value, hasher, tail } in step.reads {
             if self.queue_bytes > QUEUE_BYTES_MAX {
                 self.interruption =
                     Some("a burst of writes replaced more values than it can queue for reading");
@@ -276,7 +276,12 @@ mod tests {
         let terms = || lock_mutex(&state.terms);
         let add = |count: usize, is_from_writes: bool| {
             let mut step = HashStep::default();
-            step.reads = vec![(value.clone(), ValueHasher::new(b"key"), StateHash::default()); count];
+            let read = HashRead {
+                value: value.clone(),
+                hasher: ValueHasher::new(b"key"),
+                tail: StateHash::default(),
+            };
+            step.reads = vec![read; count];
             terms().add(step, is_from_writes, &values);
         };
         let admits = |bytes: usize| state.wait_for_room(bytes).now_or_never().is_some();

@@ -6,7 +6,6 @@ use crate::storage::log::GroupLog;
 use crate::storage::snapshot::SnapshotStore;
 use crate::values::read::ValueReadError;
 use crate::values::repair::ValueReader;
-use proto::FormatLevel;
 use raftstore_machine::StateHash;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -92,7 +91,7 @@ impl VerificationTask {
         let (shared, is_whole) = (&self.reader.shared, begun.request.part.is_none());
         let total_bytes = shared.size().disk_bytes;
         self.update_report(|report| report.total_bytes = total_bytes);
-        let has_markers = shared.values.store.format_level() >= FormatLevel::LOST_VALUE_MARKERS;
+        let has_markers = shared.values.store.allows_loss_markers();
         let findings = self.read_values(has_markers && !is_whole).await;
         shared.lock_machine(|machine, _| shared.verification.end_hash(machine));
         let ValueFindings { sum, mut damaged_files, error, left_out } = findings?;

@@ -27,9 +27,9 @@ pub(super) fn apply_during_hash(machine: &mut KvMachine, at: ApplyContext, comma
 
 fn sum_of(step: &HashStep, files: &FakeValueFiles) -> StateHash {
     assert!(!step.is_interrupted);
-    step.reads
-        .iter()
-        .fold(step.sum, |sum, (value, hasher, _)| sum + hasher.hash(value.range().start, &files.read(value)))
+    step.reads.iter().fold(step.sum, |sum, read| {
+        sum + read.hasher.hash(read.value.range().start, &files.read(&read.value))
+    })
 }
 
 fn hash_at_rest(machine: &mut KvMachine, part: Option<u32>, files: &FakeValueFiles) -> StateHash {

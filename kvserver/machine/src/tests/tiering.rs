@@ -141,7 +141,7 @@ fn values_are_the_same_wherever_they_are() {
                     }
                     let digest = plain.machine.digest();
                     assert_eq!(files.digest(&load_stored(&stored)), digest);
-                    let split = rig.machine.chunk_splitter().split;
+                    let split = rig.machine.chunk_codec().split;
                     let sent = Vec::from_iter(
                         stored.drain(..).flat_map(|it| split(&it, 200).unwrap()).map(|it| files.fill(&it)),
                     );
@@ -253,9 +253,32 @@ fn extents_move_alone_and_are_reused() {
     ];
     assert!(stored.windows(record.len()).any(|bytes| bytes == record), "{stored:?}");
     assert!(check_piece(&[&[2], &stored[1..]].concat()).is_err());
-    let sent = files.fill(&(rig.machine.chunk_splitter().split)(&stored, 1 << 20).unwrap()[0]);
+    let sent = files.fill(&(rig.machine.chunk_codec().split)(&stored, 1 << 20).unwrap()[0]);
     let received = rig.machine.move_values_to_files(&sent, &mut |_, present| present.unwrap()).unwrap();
     assert_eq!([loaded(&[sent]).digest(), files.digest(&load_stored(&[received]))], [digest; 2]);
+}
+
+/// A marker in a snapshot does not replace the receiver's own copy of that value, be it in memory or in a file.
+#[test]
+fn a_marker_discards_no_copy() {
+    let (mut sender, mut sender_files) = (MachineHarness::new(), FakeValueFiles::default());
+    put(&mut sender, "k", &[1; 100]);
+    sender_files.evict_to(&mut sender.machine, 0);
+    let codec = sender.machine.chunk_codec();
+    let unfilled = (codec.split)(&sender_files.snapshot(&mut sender.machine), 1 << 20).unwrap().remove(0);
+    let mut sent = sender_files.fill(&unfilled);
+    let value_at = sent.windows(100).position(|bytes| bytes == [1; 100]).unwrap();
+    sent[value_at..value_at + 100].fill(0);
+    (codec.mark_missing)(&mut sent, &unfilled.gaps[0].1.id);
+    for memory_bytes in [u64::MAX, 0] {
+        let (mut receiver, mut files) = (MachineHarness::new(), FakeValueFiles::default());
+        put(&mut receiver, "k", &[1; 100]);
+        files.evict_to(&mut receiver.machine, memory_bytes);
+        let mut reuse_or_append =
+            |value: &[u8], present: Option<_>| present.unwrap_or_else(|| files.append(value));
+        let received = receiver.machine.move_values_to_files(&sent, &mut reuse_or_append).unwrap();
+        assert_eq!(files.digest(&load_stored(&[received])), files.digest(&receiver.machine));
+    }
 }
 
 /// A commit that appends keeps the value's extent, replaces its expiry, and cannot make it too long. Its mark keeps its place.

@@ -87,7 +87,8 @@ impl RaftStateMachine<TypeConfig> for OpenraftStateMachine {
     async fn get_current_snapshot(&mut self) -> io::Result<Option<OpenraftSnapshot>> {
         let current = self.snapshots.current_snapshot();
         Ok(current.map(|mut snapshot| {
-            snapshot.splitter = self.shared.splitter.filter(|_| !snapshot.manifest().value_files.is_empty());
+            snapshot.chunk_codec =
+                self.shared.chunk_codec.filter(|_| !snapshot.manifest().value_files.is_empty());
             OpenraftSnapshot { meta: snapshot.meta.clone(), snapshot }
         }))
     }
