@@ -117,7 +117,8 @@ pub async fn scrub_backups(
 
 /// Records the cluster's last good `backup`. One without files does not stand in for scheduled backups with files.
 pub async fn record_good_backup(context: &Context, options: &BackupOptions, backup: &BackupRecord) {
-    let (admin, kind) = (context.with_timeout(RECORD_TIMEOUT, None), BackupScheduleKind::Backups);
+    let admin = context.with_timeout(RECORD_TIMEOUT, None);
+    let kind = BackupScheduleKind::Backups;
     let record = async {
         if options.without_files
             && admin.fetch_status(kind).await?.schedule.is_some_and(|it| !it.without_files)

@@ -19,7 +19,8 @@ pub async fn list_datasets(view: &BackupView, selectors: &SelectorSet) -> Result
 
 /// All datasets with their sizes, in order, except the empty spaces of services.
 pub async fn summarize_datasets(view: &BackupView) -> Result<Vec<(DatasetPair, ItemCount)>> {
-    let (roles, mut listed) = (SpaceRoles::all(), Vec::new());
+    let roles = SpaceRoles::all();
+    let mut listed = Vec::new();
     for dataset in list_datasets(view, &SelectorSet::default()).await? {
         let count = count_contents(view, &dataset).await?;
         let (kind, name) = (dataset.kind.name(), dataset.source.dataset.as_str());

@@ -51,7 +51,8 @@ impl NodeKeyFilter {
     pub(crate) async fn has_only_node_keys(&self, client: &Client, space: &str) -> Result<bool> {
         let range = Range { page_records: NODE_KEYS_MAX, ..Range::default() };
         let client = client.space(space).with_consistency(Consistency::Linearizable);
-        let page = client.scan(range).next_page().await;
+        // A lost value must not keep a restore from replacing it.
+        let page = client.scan(range).keys_only().next_page().await;
         let page = page.map_err(|error| {
             Error::Failed(format!("it is not known whether the space {space} holds keys: {error}"))
         })?;

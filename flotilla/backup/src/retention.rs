@@ -205,13 +205,15 @@ impl<'a> DatedBackupsFolder<'a> {
     /// Verifies one or two of the backups before `made`, so that all get their turn, and returns the damage. A marker beside a damaged
     /// one makes every run look at it, until it is repaired or gone.
     pub(crate) async fn scrub_older_backups(&self, made: u64) -> Result<Vec<String>> {
-        let (names, mut damage) = (self.folder.list()?, Vec::new());
+        let names = self.folder.list()?;
+        let mut damage = Vec::new();
         let backups = self.open_in_order(&names)?;
         let mut markers = names.into_iter().filter(|name| marks_dated(name, DAMAGED)).collect_set();
         let turns = (backups.len().next_power_of_two() as u64 / 2).max(1);
         let progress = self.observer.begin_stage(Stage::VerifyFiles);
         for (index, backup) in (0..).zip(backups) {
-            let (number, marker) = (backup.number().unwrap_or(index), backup.folder.marker(DAMAGED));
+            let number = backup.number().unwrap_or(index);
+            let marker = backup.folder.marker(DAMAGED);
             let is_due =
                 markers.contains(&marker.file_name()) || (number < made && number % turns == made % turns);
             // Another command may just have removed it.

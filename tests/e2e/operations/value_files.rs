@@ -224,6 +224,45 @@ async fn lost_values_are_named_and_given_up() {
     assert_file(&node, "kept", &photo).await;
 }
 
+/// A restore brings lost values back, leaves the keys that are intact, and deletes a lost one that the backup lacks only on request.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_replaces_lost_values() {
+    let cluster = Cluster::start(one_node().with(&["value_memory_bytes_max=1"])).await;
+    let client = cluster.patient_client().await;
+    let doomed = ["first", "second", "later"];
+    let intact = client.put("intact", "1").await.expect("it is written");
+    let backup = cluster.path("backup");
+    for key in doomed {
+        if key == "later" {
+            cluster.cli().text(&format!("backup {backup}")).await;
+        }
+        client.put(key, key.repeat(40)).await.expect("it is written");
+    }
+    for key in doomed {
+        until("the value is on disk", async || damage_value(&cluster, 1, key.repeat(40).as_bytes())).await;
+    }
+    // Only now, because the first damage that the node meets has it move the other values.
+    for key in doomed {
+        let path = format!("/v1/kv/{key}?timeout=200");
+        until("a read meets the damage", async || cluster.api(1).get(&path).await.status == 500).await;
+    }
+    let restore = async |options: &str| {
+        cluster.cli().run(&format!("restore {backup} --timeout 3s --yes {options}")).await
+    };
+    restore("--space default --key first --into-existing").await.expect(0, &["0 created, 1 changed"]);
+    restore("--into-existing")
+        .await
+        .expect(0, &["space default: 0 created, 1 changed (240 B), 0 deleted, 2 unchanged"]);
+    for key in ["first", "second"] {
+        assert_eq!(client.get(key).await.expect("it is read").expect("it exists").bytes, key.repeat(40));
+    }
+    assert_eq!(cluster.cli().text("kv list --keys-only").await, "first\nintact\nlater\nsecond\n");
+    restore("--space default --replace").await.expect(0, &["0 changed, 1 deleted, 3 unchanged"]);
+    assert_eq!(client.get("later").await.expect("it is read"), None);
+    assert_eq!(client.get("intact").await.expect("it is read").expect("it exists").version, intact.version);
+    cluster.flotilla(0, "damage list").await;
+}
+
 /// Redis' `DEL` and `FLUSHDB` remove keys whose values are lost, also before anything has met the damage.
 #[tokio::test(flavor = "multi_thread")]
 async fn redis_removes_keys_with_lost_values() {

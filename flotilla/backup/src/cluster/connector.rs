@@ -20,11 +20,11 @@ pub struct Context {
     /// Receives progress, warnings and questions.
     pub observer: Arc<dyn Observer>,
     pub(super) options: AdminOptions,
-    pub(crate) fence: Option<Arc<dyn ChangeFence>>,
+    pub(crate) fence: Option<Arc<dyn AdminCallFence>>,
 }
 
 /// Decides whether a command may still change the controller's map.
-pub(crate) trait ChangeFence: Send + Sync {
+pub(crate) trait AdminCallFence: Send + Sync {
     fn check(&self) -> LocalBoxFuture<'_, Result<()>>;
 }
 

@@ -4,11 +4,10 @@
 //! their keys into another. Chunks stay in their packs.
 
 use super::chunk_index::ChunkIndex;
-use super::temporary_files::{create_record_file, decode_value, encode_value, new_sorter};
-use common::external_sort::{KeyedRecord, RecordRun};
 use super::selector::{KeyFilter, SelectorSet};
 use super::sorted_table::SortedTable;
 use super::space_roles::describe_space_rules;
+use super::temporary_files::{create_record_file, decode_value, encode_value, new_sorter};
 use crate::check::verify_backups;
 use crate::error::{Error, Result};
 use crate::format::manifest::{BackupManifest, StoredBackup, merge_chain};
@@ -19,6 +18,7 @@ use crate::store::path::BackupPath;
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 use common::btree::CollectBTree;
+use common::external_sort::{KeyedRecord, RecordRun};
 use futures_util::{TryFutureExt, TryStreamExt, stream};
 use key_files::backup_entry::{BackupEntryOrTombstone, BackupKeyExpiry, KeyOrSequenceValue};
 use service_host::chunks::Blob;

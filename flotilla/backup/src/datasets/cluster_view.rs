@@ -6,20 +6,30 @@ use crate::cluster::connector::Context;
 use crate::cluster::space_list::fetch_latest_spaces;
 use crate::error::Result;
 use bytes::Bytes;
-use client::{Client, Consistency, Range, Scan};
+use client::{Client, Consistency, Range, Record, Scan};
 use futures_util::future::try_join_all;
-use futures_util::{TryStreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use kvserver::service::SpaceJson;
 use operations::KeyLifetime;
-use proto::{Code, FormatLevel, IntoError};
+use proto::{Code, FormatLevel, IntoError, WritePrecondition};
 use raftstore::{SystemClock, WallClockSource};
 use service_host::chunks::{Blob, BlobId, BlobRecordClient};
-use service_host::dataset::{DataFuture, DataStream, DataView, Expiry, ViewRecord, ViewTime};
+use service_host::dataset::{
+    DataFuture, DataStream, DataView, Expiry, ListedKey, Selection, ViewRecord, ViewTime,
+};
 use service_host::{CLOCK_KEY, CLOCK_SPACE};
 use service_recipes::missing_space_as_empty;
 use std::collections::BTreeSet;
+use std::future::ready;
+use std::time::Duration;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
+
+/// In a damaged space, a value counts as unreadable after this time. A mistake only has the restore write a key that was equal.
+const VALUE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How many values of such a space are read at once.
+const VALUE_READS_MAX: usize = 128;
 
 /// See the module.
 pub(crate) struct ClusterView {
@@ -52,6 +62,24 @@ impl ClusterView {
         let Some(found) = self.client.space(space).get(&key).await? else { return Ok(None) };
         let record = ViewRecord { key, value: found.bytes, version: found.version.0, expiry: Expiry::Never };
         Ok(self.add_expiries(space, vec![record]).await?.pop())
+    }
+
+    /// Adds the value, if it can be read, to a key that was `listed` without it.
+    async fn read_listed_key(&self, space: &str, listed: Record) -> Result<Option<ListedKey>, client::Error> {
+        let Record { key, version, revision, .. } = listed;
+        let mut record =
+            ViewRecord { key: key.to_vec(), value: Bytes::new(), version: version.0, expiry: Expiry::Never };
+        let mut unreadable = None;
+        match self.client.space(space).with_deadline(VALUE_TIMEOUT)?.get(&key).await {
+            Ok(Some(found)) => record = ViewRecord { value: found.bytes, version: found.version.0, ..record },
+            Ok(None) => return Ok(None),
+            Err(client::Error::Unavailable { .. }) => {
+                unreadable = Some(WritePrecondition::Exactly { version, revision });
+            }
+            Err(error) => return Err(error),
+        }
+        let record = self.add_expiries(space, vec![record]).await?.pop();
+        Ok(record.map(|record| ListedKey { record, unreadable }))
     }
 
     async fn read_page(
@@ -124,6 +152,22 @@ impl DataView for ClusterView {
                 .map_ok(|records| stream::iter(records.into_iter().map(Ok::<_, proto::Error>)))
                 .try_flatten(),
         )
+    }
+
+    /// One lost value fails a whole page, so this lists only keys, and reads each value apart.
+    fn list_around_damage<'a>(
+        &'a self,
+        Selection { dataset: space, items }: &'a Selection,
+        after: Option<Vec<u8>>,
+        _cause: proto::Error,
+    ) -> DataStream<'a, ListedKey> {
+        let range = Range { after: after.map(Bytes::from), ..Range::prefix(items.prefix()) };
+        let pages = self.client.space(space).scan(range).keys_only().pages();
+        let keys = pages.map_ok(|page| stream::iter(page.records).map(Ok)).try_flatten();
+        let selected = keys.try_take_while(|listed| ready(Ok(items.includes(&listed.key))));
+        let reads = selected.map_ok(|listed| self.read_listed_key(space, listed));
+        let found = reads.try_buffer_unordered(VALUE_READS_MAX).try_filter_map(|found| ready(Ok(found)));
+        Box::pin(found.map_err(IntoError::into_error))
     }
 
     fn first_key_from<'a>(&'a self, space: &'a str, start: &'a [u8]) -> DataFuture<'a, Option<Vec<u8>>> {

@@ -1,10 +1,10 @@
 //! Compares the datasets of two views, one after the other. All changes go to one temporary file.
 
 use super::expansion::DatasetPair;
-use super::temporary_files::{create_record_file, decode_value, encode_value};
-use common::external_sort::{RecordReader, RecordRun, RecordWriter};
 use super::sorted_items::SortedItems;
+use super::temporary_files::{create_record_file, decode_value, encode_value};
 use crate::error::{Error, Result};
+use common::external_sort::{RecordReader, RecordRun, RecordWriter};
 use common::units::format_bytes;
 use futures_util::{TryStreamExt, stream};
 use serde::Serialize;

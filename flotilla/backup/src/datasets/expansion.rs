@@ -101,7 +101,8 @@ pub(crate) async fn expand_selectors(
 
 /// What the selectors name in any of the `views`, each once and under its own name.
 pub(crate) async fn find_datasets(set: &SelectorSet, views: &[&dyn DataView]) -> Result<Vec<DatasetPair>> {
-    let (kinds, mut pairs) = (DatasetKinds::all(), Vec::new());
+    let kinds = DatasetKinds::all();
+    let mut pairs = Vec::new();
     for view in views {
         if set.selectors.is_empty() {
             pairs.extend(list_all(&kinds, *view).await?);

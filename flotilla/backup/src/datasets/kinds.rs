@@ -18,7 +18,8 @@ pub(crate) struct DatasetKinds(pub(super) Vec<Rc<dyn DatasetKind>>);
 
 impl DatasetKinds {
     pub(crate) fn all() -> Self {
-        let (services, mut names) = (all_services(), BTreeSet::new());
+        let services = all_services();
+        let mut names = BTreeSet::new();
         let declared = services.iter().flat_map(|service| service.dataset_kinds_among(&services));
         let mut kinds = Self(declared.filter(|kind| names.insert(kind.name())).map(Rc::from).collect());
         // Trees belong to the state machine, so every build has them.

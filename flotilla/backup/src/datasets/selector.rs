@@ -52,7 +52,8 @@ pub struct SelectorSet {
 
 impl SelectorSet {
     pub(super) fn key_filter(&self) -> Result<KeyFilter> {
-        let (kinds, mut readers) = (DatasetKinds::all(), Vec::new());
+        let kinds = DatasetKinds::all();
+        let mut readers = Vec::new();
         let mut has_application = false;
         for selector in &self.selectors {
             let (kind, selection) = match selector {

@@ -3,9 +3,9 @@
 use super::temporary_files::{decode_value, encode_value, new_sorter};
 use crate::error::Result;
 use common::external_sort::SortedRecords;
-use tokio::task::coop::consume_budget;
 use futures_util::TryStreamExt;
 use service_host::dataset::{DataStream, Item};
+use tokio::task::coop::consume_budget;
 
 /// Items in the order of their classes and names.
 pub struct SortedItems(SortedRecords);

@@ -78,9 +78,11 @@ mod tests {
     #[tokio::test]
     async fn a_table_equals_a_map() {
         for count in [0_u32, 1, 21, 70, 3_000] {
-            let (mut sorter, mut model) = (new_sorter(), BTreeMap::new());
+            let mut sorter = new_sorter();
+            let mut model = BTreeMap::new();
             for number in 0..count {
-                let (key, value) = ((number * 7_919 % 3_001).to_string(), vec![7; number as usize % 9]);
+                let key = (number * 7_919 % 3_001).to_string();
+                let value = vec![7; number as usize % 9];
                 sorter.add_record(key.clone().into_bytes(), value.clone()).unwrap();
                 model.insert(key.into_bytes(), value);
             }

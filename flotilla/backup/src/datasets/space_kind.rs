@@ -11,7 +11,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use proto::{Code, DEFAULT_SPACE, Error};
 use service_host::dataset::{
     DataFuture, DataStream, DataView, DatasetKind, DatasetRestore, DatasetWriter, Expiry, Item, ItemChange,
-    ItemClass, ItemFilter, PlainSpace, Selection, ViewRecord,
+    ItemClass, ItemFilter, ListedKey, PlainSpace, Selection, ViewRecord,
 };
 use sha2::{Digest, Sha256};
 use std::future::ready;
@@ -73,15 +73,29 @@ impl DatasetKind for SpaceKind {
             }
             items => view.scan(space, items.prefix()),
         };
-        let (plain, now_ms) = (self.roles.role_of(space).declaration(), view.time().unix_ms);
+        let plain = self.roles.role_of(space).declaration();
+        let mut last_key = None;
+        let listed = records.flat_map(move |read| match read {
+            Ok(record) => {
+                last_key = Some(record.key.clone());
+                stream::iter([Ok(ListedKey { record, unreadable: None })]).left_stream()
+            }
+            // Only its value tells whether such a key is a lock with a live holder.
+            Err(cause) if plain.is_some_and(|plain| plain.is_held.is_some()) => {
+                stream::iter([Err(cause)]).left_stream()
+            }
+            // An error ends `records`.
+            Err(cause) => view.list_around_damage(selection, last_key.take(), cause).right_stream(),
+        });
+        let now_ms = view.time().unix_ms;
         let is_omitted = move |record: &ViewRecord| {
             self.node_keys.is_node_key(space, &record.key)
                 || plain.is_some_and(|plain| plain.is_live_key(&record.key))
                 || matches!(record.expiry, Expiry::At(at_ms) if at_ms <= now_ms)
         };
-        let keys = records
-            .try_filter(move |record| ready(!is_omitted(record)))
-            .map_ok(move |record| key_item(record, plain));
+        let keys = listed
+            .try_filter(move |key| ready(!is_omitted(&key.record)))
+            .map_ok(move |key| key_item(key, plain));
         let rules = self.rules_item(view, space).filter(|_| selection.items == ItemFilter::All);
         Box::pin(stream::iter(rules.map(Ok)).chain(keys))
     }
@@ -134,7 +148,11 @@ impl DatasetKind for SpaceKind {
     }
 }
 
-fn key_item(ViewRecord { key, value, expiry, .. }: ViewRecord, plain: Option<PlainSpace>) -> Item {
+fn key_item(ListedKey { record, unreadable }: ListedKey, plain: Option<PlainSpace>) -> Item {
+    let ViewRecord { key, value, expiry, .. } = record;
+    if unreadable.is_some() {
+        return Item { name: key, summary: "unreadable".to_owned(), expiry, unreadable, ..Item::default() };
+    }
     let is_held = plain.and_then(|plain| plain.is_held).is_some_and(|is_held| is_held(&key, &value));
     Item {
         name: key,

@@ -118,7 +118,8 @@ impl<'a> SpaceWriter<'a> {
         found.map(Some).ok_or_else(|| Error::new(Code::Internal, missing()))
     }
 
-    async fn write_batch(&self, batch: Vec<PendingKeyWrite>) -> Result<(), Error> {
+    async fn write_batch(&self, mut batch: Vec<PendingKeyWrite>) -> Result<(), Error> {
+        try_join_all(batch.iter_mut().map(|write| self.replace_if_unreadable(write))).await?;
         let mut pending = vec![(&batch[..], 0)];
         while let Some((writes, conflicts)) = pending.pop() {
             if self.try_write(writes).await? {
@@ -131,6 +132,25 @@ impl<'a> SpaceWriter<'a> {
             }
         }
         batch.iter().for_each(|write| self.writer.count_applied(&write.change));
+        Ok(())
+    }
+
+    /// A fenced transaction reads the keys that it requires, so a plain write must first replace a value that cannot be read. That has
+    /// no fence, but it holds only for the very value that the plan has shown. The transaction then adds the expiry.
+    async fn replace_if_unreadable(&self, write: &mut PendingKeyWrite) -> Result<(), Error> {
+        let ItemChange { name: key, wanted, current: Some(seen) } = &mut write.change else { return Ok(()) };
+        let Some(unchanged) = seen.unreadable else { return Ok(()) };
+        self.writer.check_ownership().await?;
+        let replaced = match &write.record {
+            Some(record) => self.keys.put_if(key, &record.value, unchanged).await.map(drop),
+            None => self.keys.delete_if(key, unchanged).await.map(drop),
+        };
+        match replaced {
+            Ok(()) => seen.digest = wanted.as_ref().map(|item| item.digest).unwrap_or_default(),
+            // The transaction finds out what a client has done.
+            Err(client::Error::VersionMismatch { .. } | client::Error::NotFound) => {}
+            Err(error) => return Err(error.into_error()),
+        }
         Ok(())
     }
 

@@ -116,7 +116,8 @@ impl InventoryKey {
             }
             trees::SPACE => incomplete_tree_name(key, value).map(Self::IncompleteTree),
             _ => {
-                let (mut blobs, mut unreadable) = (Vec::new(), None);
+                let mut blobs = Vec::new();
+                let mut unreadable = None;
                 for kind in blob_owners(space) {
                     match kind.blobs_of(key, value) {
                         Ok(owned) => blobs.extend(owned),

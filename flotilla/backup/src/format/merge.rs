@@ -53,7 +53,8 @@ impl<R: SortedEntrySource> EntryMerger<R> {
     /// # Errors
     /// If the entries cannot be read.
     pub(crate) fn new(mut runs: Vec<R>) -> Result<Self> {
-        let (mut places, mut held) = (BinaryHeap::new(), Vec::new());
+        let mut places = BinaryHeap::new();
+        let mut held = Vec::new();
         for (run, entries) in runs.iter_mut().enumerate() {
             let (place, first) = entries.next()?.map(|entry| (entry.place, entry.held)).unzip();
             places.extend(place.map(|place| Reverse((place, run))));

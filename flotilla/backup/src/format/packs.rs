@@ -7,8 +7,8 @@
 //!
 //! A blob's chunks follow each other in order, and may continue in the next pack. A chunk that the cluster had lost is left out.
 
-use super::file_series::{FileSeries, SeriesFile};
 use super::parts::corruption_error;
+use super::rolling_files::{RollingFileFormat, RollingFileWriter};
 use crate::error::Result;
 use crate::store::path::BackupPath;
 use crate::store::stream::{BackupFileReader, ChecksumWriter};
@@ -24,9 +24,9 @@ const MAGIC: &[u8; 18] = b"flotilla chunks 1\n";
 const HEADER_BYTES: u64 = 32 + 4 + 4 + 32;
 
 /// Writes chunks to packs in a folder.
-pub(crate) type PackWriter = FileSeries<ChecksumWriter>;
+pub(crate) type PackWriter = RollingFileWriter<ChecksumWriter>;
 
-impl SeriesFile for ChecksumWriter {
+impl RollingFileFormat for ChecksumWriter {
     fn name(number: usize) -> String {
         format!("chunks-{number:05}")
     }

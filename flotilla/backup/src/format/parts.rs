@@ -6,11 +6,11 @@
 //!
 //! Sort keys must be strictly increasing: merging relies on it.
 
-pub(crate) use super::file_series::PartChecksum;
-use super::file_series::{FILE_BYTES, FileSeries, SeriesFile};
 use super::gzip::{GzipReader, ParallelGzipWriter};
 use super::merge::SortedEntrySource;
 use super::read_ahead::ReadAheadReader;
+pub(crate) use super::rolling_files::PartChecksum;
+use super::rolling_files::{FILE_BYTES, RollingFileFormat, RollingFileWriter};
 use crate::error::{Error, Result};
 use crate::store::path::BackupPath;
 use crate::store::stream::{BackupFileReader, ChecksumWriter};
@@ -29,9 +29,9 @@ pub(crate) fn file_names(files: &[PartChecksum]) -> Vec<String> {
 }
 
 /// Writes entries to files in a folder.
-pub(crate) type BackupPartWriter = FileSeries<ParallelGzipWriter<ChecksumWriter>>;
+pub(crate) type BackupPartWriter = RollingFileWriter<ParallelGzipWriter<ChecksumWriter>>;
 
-impl SeriesFile for ParallelGzipWriter<ChecksumWriter> {
+impl RollingFileFormat for ParallelGzipWriter<ChecksumWriter> {
     fn name(number: usize) -> String {
         format!("part-{number:05}.gz")
     }

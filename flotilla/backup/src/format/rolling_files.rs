@@ -15,8 +15,8 @@ pub(crate) struct PartChecksum {
     pub(crate) sha256: String,
 }
 
-/// An open file of a series.
-pub(crate) trait SeriesFile: Sized {
+/// One kind of file, while it is open.
+pub(crate) trait RollingFileFormat: Sized {
     /// That of the file with this number, from 1.
     fn name(number: usize) -> String;
 
@@ -27,7 +27,7 @@ pub(crate) trait SeriesFile: Sized {
 }
 
 /// See the module.
-pub(crate) struct FileSeries<F> {
+pub(crate) struct RollingFileWriter<F> {
     folder: BackupPath,
     written: Vec<PartChecksum>,
     /// The open file, and the size at which it began.
@@ -36,7 +36,7 @@ pub(crate) struct FileSeries<F> {
     pub(crate) bytes: u64,
 }
 
-impl<F: SeriesFile> FileSeries<F> {
+impl<F: RollingFileFormat> RollingFileWriter<F> {
     pub(crate) fn new(folder: &BackupPath) -> Self {
         Self { folder: folder.clone(), written: Vec::new(), open: None, bytes: 0 }
     }

@@ -140,7 +140,8 @@ impl StoredChunks<'_> {
 
     /// The next chunks with their data, as many as a command transfers at once; empty at the end.
     pub(crate) fn next_batch(&mut self) -> Result<Vec<(PackEntryHeader, Bytes)>> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while batch.len() < BATCH_CHUNKS_MAX
             && bytes < BATCH_BYTES_MAX
             && let Some(header) = self.next_header()?

@@ -32,7 +32,8 @@ pub async fn find_recording_folder(context: &Context, destination: BackupPath) -
 pub async fn probe_recorder(context: &Context, options: &RecorderOptions) -> Result<()> {
     let client = context.connector.connect(DEFAULT_TIMEOUT).await?;
     check_online(context, &fetch_latest_spaces(&client, context).await?).await?;
-    let (cluster_id, folder) = (context.fetch_cluster_id().await?, &options.folder);
+    let cluster_id = context.fetch_cluster_id().await?;
+    let folder = &options.folder;
     PointFolder::open(
         folder,
         cluster_id.as_deref(),

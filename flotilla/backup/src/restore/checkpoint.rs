@@ -4,7 +4,7 @@
 
 use super::selection::LoadScope;
 use super::shortage::retry_while_full;
-use crate::cluster::connector::{ChangeFence, Context};
+use crate::cluster::connector::{AdminCallFence, Context};
 use crate::cluster::space_list::fetch_latest_spaces;
 use crate::error::{Error, Result};
 use crate::kinds::find_space_id;
@@ -266,7 +266,7 @@ impl RestoreOwnershipClaim {
     }
 }
 
-impl ChangeFence for RestoreOwnershipClaim {
+impl AdminCallFence for RestoreOwnershipClaim {
     /// It only reads, so that it also works in a cluster that refuses writes.
     fn check(&self) -> LocalBoxFuture<'_, Result<()>> {
         Box::pin(async move {

@@ -139,7 +139,8 @@ async fn put_chunks(
         consume_budget().await;
         progress.advance(stored.next_header()?.map_or(0, |header| header.length.into()));
     }
-    let (mut count, mut saved) = (restored, Instant::now());
+    let mut count = restored;
+    let mut saved = Instant::now();
     while let batch @ [_, ..] = &stored.next_batch()?[..] {
         try_join_all(batch.iter().map(|(it, data)| client.restore_chunk(it.blob, it.number, data.clone())))
             .await?;

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 /// See the module.
 pub(crate) struct ChainVerifier<'a> {
-    /// Follows the reading of files. `None` reads only manifests.
+    /// Follows the reading of files. `None` only checks that they exist.
     reader: Option<&'a dyn Observer>,
     /// By a backup's folder, and whether its packs were included.
     verdicts: HashMap<(PathBuf, bool), bool>,
@@ -22,21 +22,29 @@ impl<'a> ChainVerifier<'a> {
     /// Whether `backup` and all that it builds on are intact. One that cannot be read at present is not.
     pub(crate) async fn is_intact(&mut self, backup: &StoredBackup) -> bool {
         let (chain, None) = backup.clone().available_chain() else { return false };
-        let Some(observer) = self.reader else { return true };
         let with_packs = backup.manifest.needs_packs();
-        for link in chain.chunks(1) {
-            let key = (link[0].folder.address.clone(), with_packs);
-            if !self.verdicts.contains_key(&key) {
-                let damage = verify_backups(link, with_packs, observer).await.err();
-                damage
-                    .iter()
-                    .for_each(|why| observer.warn(&format!("a backup does not count towards --keep: {why}")));
-                self.verdicts.insert(key.clone(), damage.is_none());
-            }
-            if !self.verdicts[&key] {
+        for link in &chain {
+            let key = (link.folder.address.clone(), with_packs);
+            let is_intact = match self.verdicts.get(&key) {
+                Some(verdict) => *verdict,
+                None => self.verify_link(link, with_packs).await,
+            };
+            self.verdicts.insert(key, is_intact);
+            if !is_intact {
                 return false;
             }
         }
         true
+    }
+
+    async fn verify_link(&self, link: &StoredBackup, with_packs: bool) -> bool {
+        let Some(observer) = self.reader else {
+            let packs = link.manifest.pack_names().filter(|_| with_packs);
+            return link.folder.has_files(link.manifest.parts.iter().chain(packs));
+        };
+        verify_backups(std::slice::from_ref(link), with_packs, observer)
+            .await
+            .inspect_err(|why| observer.warn(&format!("a backup does not count towards --keep: {why}")))
+            .is_ok()
     }
 }

@@ -19,7 +19,7 @@ use chunks::Blob;
 use futures_util::TryStreamExt;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::LocalBoxStream;
-use proto::Error;
+use proto::{Error, WritePrecondition};
 
 /// The result of a step that reads or writes data.
 pub type DataFuture<'a, T> = LocalBoxFuture<'a, Result<T, Error>>;
@@ -94,6 +94,17 @@ pub trait DataView {
     /// The keys that begin with `prefix`, in order. That of a cluster is no snapshot.
     fn scan<'a>(&'a self, space: &str, prefix: &[u8]) -> DataStream<'a, ViewRecord>;
 
+    /// Goes on with a listing of a space that has failed with `cause`, `after` the last key that it has yielded. A cluster lists the
+    /// rest in any order, including the keys whose values it cannot read.
+    fn list_around_damage<'a>(
+        &'a self,
+        _selection: &'a Selection,
+        _after: Option<Vec<u8>>,
+        cause: Error,
+    ) -> DataStream<'a, ListedKey> {
+        Box::pin(futures_util::stream::iter([Err(cause)]))
+    }
+
     /// The first key that is not before `start`. A view for which a scan is costly seeks it.
     fn first_key_from<'a>(&'a self, space: &'a str, start: &'a [u8]) -> DataFuture<'a, Option<Vec<u8>>> {
         let keys = self.scan(space, b"").map_ok(|record| record.key);
@@ -130,6 +141,15 @@ pub struct ViewRecord {
     pub version: u64,
     /// When the store deletes it. A cluster's view tells that only in the spaces that no service's kind owns.
     pub expiry: Expiry,
+}
+
+/// A key of which a view may know everything but its value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListedKey {
+    /// Its value is empty if it is unreadable.
+    pub record: ViewRecord,
+    /// See [`Item::unreadable`].
+    pub unreadable: Option<WritePrecondition>,
 }
 
 /// When a key or an item expires.
@@ -212,6 +232,8 @@ pub struct Item {
     pub blobs: Vec<Blob>,
     /// The revision of its last write, if it is in a tree; otherwise 0.
     pub revision: u64,
+    /// Set for a key whose value the cluster cannot read, and which therefore has no digest. It holds until the key is written.
+    pub unreadable: Option<WritePrecondition>,
 }
 
 impl Item {

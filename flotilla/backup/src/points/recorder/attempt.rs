@@ -107,7 +107,8 @@ impl<'a> PointRecorder<'a> {
             ));
         }
         self.client = Some(source.client.clone());
-        let (context, work) = (self.context, Box::pin(self.copy_and_write(&source, &inherited, began_at)));
+        let context = self.context;
+        let work = Box::pin(self.copy_and_write(&source, &inherited, began_at));
         CollectionHold::run_while_held(&source, CollectionHoldPurpose::RestorePoint, context, work).await
     }
 

@@ -41,7 +41,8 @@ impl<'a> PartWriter<'a> {
         let ActiveRestore { fenced, client, run } = active;
         let spaces = fetch_latest_spaces(client, fenced).await?;
         let existing_spaces = Mutex::new(spaces.into_iter().map(|space| space.name).collect_set());
-        let (target, blobs) = (run.target(client, gap), BlobCopier::new(fenced, client, backup));
+        let target = run.target(client, gap);
+        let blobs = BlobCopier::new(fenced, client, backup);
         Ok(Self { active, backup, target, blobs, existing_spaces, progress, outdated: RefCell::default() })
     }
 

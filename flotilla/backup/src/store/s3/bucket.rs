@@ -188,7 +188,8 @@ impl S3Bucket {
     /// The names are without `prefix`.
     pub(super) async fn list_prefix(&self, prefix: &str) -> io::Result<S3Listing> {
         let (bucket, credentials) = self.signer();
-        let (mut action, mut listing) = (bucket.list_objects_v2(credentials), S3Listing::default());
+        let mut action = bucket.list_objects_v2(credentials);
+        let mut listing = S3Listing::default();
         action.with_prefix(prefix);
         action.with_delimiter("/");
         let name = |key: &str| {
