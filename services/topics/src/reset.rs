@@ -51,7 +51,8 @@ pub(crate) async fn plan_reset(
     to: &str,
 ) -> Result<GroupOffsets, Problem> {
     check_group_name(group)?;
-    let (log, to) = (Log::of(host), parse_position(to).map_err(Problem::bad_request)?);
+    let log = Log::of(host);
+    let to = parse_position(to).map_err(Problem::bad_request)?;
     if log.groups().offsets(topic, group).await.map_err(to_problem)?.is_empty() {
         return Err(unknown_group(group));
     }

@@ -40,7 +40,8 @@ pub(super) fn routes() -> Vec<Route> {
 /// `KIND` is an index into [`BackupScheduleKind::ALL`], because a handler is a plain function.
 fn schedule_routes<const KIND: usize>([get, set, remove]: [(&'static str, &'static str); 3]) -> Vec<Route> {
     let kind = BackupScheduleKind::ALL[KIND];
-    let (status, schedule) = (BackupStatusJson::path(kind), BackupScheduleJson::path(kind));
+    let status = BackupStatusJson::path(kind);
+    let schedule = BackupScheduleJson::path(kind);
     vec![
         Route::new(GET_AND_HEAD, status, Cluster(Right::Read), unlimited_handler(get_status::<KIND>))
             .with_doc(
@@ -126,7 +127,9 @@ impl ScheduleRequestJson {
 
 /// What `new` may delete sooner than the present schedule would. The cluster reads no folder, and two names may lead to the same.
 fn describe_loss(state: &BackupScheduleState, new: &BackupSchedule) -> Option<String> {
-    let (rule, noun, destination) = (new.retention()?, state.kind.noun(), &new.destination);
+    let rule = new.retention()?;
+    let noun = state.kind.noun();
+    let destination = &new.destination;
     let old = state.schedule.as_ref();
     let is_moved = old.is_some_and(|old| Path::new(&old.destination) != Path::new(destination))
         && (state.has_used_destination || state.last_good.is_some());
@@ -156,7 +159,8 @@ fn describe_loss(state: &BackupScheduleState, new: &BackupSchedule) -> Option<St
 
 async fn get_status<const KIND: usize>(context: RequestContext<'_>) -> Result<Response, Problem> {
     let deadline = context.server.request_deadline(&context.parse_query()?)?;
-    let (node, kind) = (&context.server.service, BackupScheduleKind::ALL[KIND]);
+    let node = &context.server.service;
+    let kind = BackupScheduleKind::ALL[KIND];
     let fetched = node.fetch_schedule_state(kind, deadline.min(Instant::now() + FETCH_TIMEOUT)).await;
     let state = fetched.unwrap_or_else(|_| node.known_schedule_state(kind));
     Ok(json_response(&BackupStatusJson::new(&state, node.encrypts_backups(), node.majority_time_ms())))

@@ -75,7 +75,10 @@ impl EtcdSnapshotWriter {
 
     /// etcd keeps a key for ever if its lease is missing. So a lease that is never added gets TTL 0, which etcd raises to its minimum.
     pub(super) fn add_key(&mut self, kv: &KeyValue) -> io::Result<()> {
-        self.keys.add_record(encode_revision(kv.mod_revision.cast_unsigned(), self.key_count), kv.encode_to_vec())?;
+        self.keys.add_record(
+            encode_revision(kv.mod_revision.cast_unsigned(), self.key_count),
+            kv.encode_to_vec(),
+        )?;
         self.key_count += 1;
         if kv.lease == 0 { Ok(()) } else { self.add_lease(kv.lease, 0) }
     }

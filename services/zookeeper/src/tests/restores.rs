@@ -243,9 +243,9 @@ async fn a_large_rewind_keeps_the_hierarchy() {
 }
 
 /// Calls its function at each difference.
-struct OnDifference<F>(F);
+struct ClosureRewindObserver<F>(F);
 
-impl<F: FnMut()> RewindObserver for OnDifference<F> {
+impl<F: FnMut()> RewindObserver for ClosureRewindObserver<F> {
     fn note_difference(&mut self, _: RewindAction, _: &[u8]) {
         (self.0)();
     }
@@ -263,7 +263,7 @@ async fn a_large_rewind_deletes_no_parent_that_a_client_has_written() {
         session.succeed(create(&format!("{top}/n"), "", SEQUENTIAL)).await;
     }
     let mut differences = 0;
-    let mut write_late = OnDifference(|| {
+    let mut write_late = ClosureRewindObserver(|| {
         differences += 1;
         if differences == children {
             block_in_place(|| Handle::current().block_on(session.succeed(set(&top, "later", -1))));

@@ -30,7 +30,7 @@ use crate::lane::LaneContext;
 use crate::lane_router::{LaneRouter, NewLane};
 use crate::lane_tasks::run_lanes;
 use crate::limits::UNAVAILABLE_TIMEOUT;
-use crate::lost_values::LostValues;
+use crate::lost_values::LostValueClient;
 use crate::outage::{OutageDetector, STALL_TIME};
 use crate::placeholder::Placeholder;
 use crate::quota::StoredSize;
@@ -86,7 +86,7 @@ pub struct CommandEngine {
     router: LaneRouter,
     new_lanes: Mutex<mpsc::UnboundedReceiver<NewLane>>,
     outage: Arc<OutageDetector>,
-    lost_values: LostValues,
+    lost_values: LostValueClient,
     scratch: Option<Arc<ScratchSpace>>,
 }
 
@@ -126,7 +126,7 @@ impl CommandEngine {
             router: LaneRouter::new(sender),
             new_lanes: Mutex::new(new_lanes),
             outage: Arc::default(),
-            lost_values: LostValues::new(host),
+            lost_values: LostValueClient::new(host),
             scratch: host.chunks().ok().and_then(Chunks::scratch_space),
         }
     }
@@ -222,7 +222,9 @@ impl CommandEngine {
         mut commands: AtomicCommandBatch,
     ) -> Result<UnitReplies, Error> {
         self.monitor.settings.wait_until_known().await?;
-        let (count, mut stalls, mut lost_keys) = (commands.requests.len(), 0, 0);
+        let count = commands.requests.len();
+        let mut stalls = 0;
+        let mut lost_keys = 0;
         let principal = AuditPrincipal::current()
             .filter(|caller| self.store.space_names().any(|space| caller.is_audited_in(space)));
         loop {

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use tokio::time::timeout;
 
 /// Asks the groups' leaders about lost values.
-pub(crate) struct LostValues(Arc<LostValueSource>);
+pub(crate) struct LostValueClient(Arc<LostValueSource>);
 
-impl LostValues {
+impl LostValueClient {
     pub(crate) fn new(host: &Host) -> Self {
         Self(host.lost_value_source().clone())
     }
@@ -21,8 +21,8 @@ impl LostValues {
     }
 }
 
-impl fmt::Debug for LostValues {
+impl fmt::Debug for LostValueClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("LostValues")
+        f.write_str("LostValueClient")
     }
 }

@@ -104,7 +104,10 @@ impl RecordRun {
 
     /// A record must begin at this offset of the file.
     pub fn read_records_from(&self, offset: u64) -> RecordReader {
-        RecordReader(BufReader::with_capacity(READ_BYTES, Self { range: offset..self.range.end, ..self.clone() }))
+        RecordReader(BufReader::with_capacity(
+            READ_BYTES,
+            Self { range: offset..self.range.end, ..self.clone() },
+        ))
     }
 
     /// Reads what [`RecordWriter::append_bytes`] has written at this offset of the file.

@@ -51,7 +51,8 @@ impl CommandEngine {
         db: u16,
         is_selected: &(dyn Fn(&[u8]) -> bool + Sync),
     ) -> Result<i64, Error> {
-        let (mut deleted, mut next) = (0, Some(Vec::new()));
+        let mut deleted = 0;
+        let mut next = Some(Vec::new());
         while let Some(cursor) = next
             && let Some(page) = self.lost_values.query(LostValueQuery::List { cursor }).await
         {
