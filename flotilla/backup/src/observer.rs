@@ -67,6 +67,8 @@ pub enum Stage {
 pub enum Question<'a> {
     /// The plan that a restore has just shown changes or deletes data.
     ReplaceData,
+    /// That plan changes no item, but raises the revisions of trees that are in use.
+    DiscardTreeHistory,
     /// A new cluster gets a backup without its signing key.
     OmitSigningKey,
     /// Rules that a restore has brought back will act.

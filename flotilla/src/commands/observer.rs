@@ -63,6 +63,10 @@ impl TerminalObserver {
             Question::ReplaceData => {
                 confirm_loss("this removes what was written there since the backup", "").await
             }
+            Question::DiscardTreeHistory => {
+                confirm_loss("this discards the history of the cluster's trees, and ends their watches", "")
+                    .await
+            }
             Question::OmitSigningKey => {
                 confirm_loss(
                     "without --recovery-key, the backup's S3 keys and chosen passwords do not work here",

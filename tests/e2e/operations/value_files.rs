@@ -249,7 +249,9 @@ async fn a_restore_replaces_lost_values() {
     let restore = async |options: &str| {
         cluster.cli().run(&format!("restore {backup} --timeout 3s --yes {options}")).await
     };
-    restore("--space default --key first --into-existing").await.expect(0, &["0 created, 1 changed"]);
+    restore("--space default --key first --into-existing")
+        .await
+        .expect(0, &["0 created, 1 changed", "1 values in the space default that cannot be read"]);
     restore("--into-existing")
         .await
         .expect(0, &["space default: 0 created, 1 changed (240 B), 0 deleted, 2 unchanged"]);

@@ -134,7 +134,7 @@ impl DatasetKind for SpaceKind {
             for selection in [restore.source, restore.destination] {
                 self.roles.require_plain(&selection.dataset).map_err(refusal)?;
             }
-            check_sizes(restore).await.map(|()| Vec::new())
+            check_changes(restore).await
         })
     }
 
@@ -163,11 +163,13 @@ fn key_item(ListedKey { record, unreadable }: ListedKey, plain: Option<PlainSpac
     }
 }
 
-/// A new prefix may make a key empty or too long, and the backup's cluster may have allowed larger values.
-async fn check_sizes(restore: &DatasetRestore<'_>) -> Result<(), Error> {
+/// Returns warnings. A new prefix may make a key empty or too long, and the backup's cluster may have allowed larger values.
+async fn check_changes(restore: &DatasetRestore<'_>) -> Result<Vec<String>, Error> {
+    let mut unreadable = 0;
     let limits = &restore.client.cached_cluster().limits;
     let mut changes = restore.changes.read_changes();
-    while let Some(ItemChange { name, wanted, .. }) = changes.try_next().await? {
+    while let Some(ItemChange { name, wanted, current }) = changes.try_next().await? {
+        unreadable += u64::from(current.is_some_and(|item| item.unreadable.is_some()));
         if let Some(item) = wanted
             && (name.is_empty()
                 || name.len() > limits.key_bytes_max
@@ -181,7 +183,13 @@ async fn check_sizes(restore: &DatasetRestore<'_>) -> Result<(), Error> {
             )));
         }
     }
-    Ok(())
+    Ok(Vec::from_iter((unreadable > 0).then(|| {
+        format!(
+            "the plan replaces {unreadable} values in the space {} that cannot be read: they may be newer than the backup's, and a \
+             node that is down may still have them",
+            restore.destination.dataset
+        )
+    })))
 }
 
 fn refusal(why: String) -> Error {

@@ -185,8 +185,10 @@ impl<'a> PlannedRestore<'a> {
         // The trees of a resumed run may be its own, and the first run has asked about any others.
         let discards_history = self.revisions.discards_history && self.resumed.is_none();
         let overwrites = self.overwrites_items() && !is_on(Mutation::RestoreWithoutAsking);
-        if self.options.replaces || overwrites || discards_history {
+        if self.options.replaces || overwrites {
             self.context.observer.confirm(Question::ReplaceData).await?;
+        } else if discards_history {
+            self.context.observer.confirm(Question::DiscardTreeHistory).await?;
         }
         // The first S3 key that the cluster issues shuts the backup's signing key out for good.
         let omits_key = self.chain[0].manifest.recovery_key.is_some() && self.options.recovery_key.is_none();

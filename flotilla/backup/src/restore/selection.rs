@@ -183,7 +183,9 @@ impl LoadSelection {
         }
         let spaces = self.spaces.iter().filter(|space| !TREE_SPACES.contains(&space.name.as_str()));
         let spaces = spaces.map(|SpaceJson { name, .. }| match is_merged_space(name) {
-            true => format!("  space {name}: the backup's data is added to the cluster's\n"),
+            true => {
+                format!("  space {name}: gets the backup's data, unless it has some of the same origin\n")
+            }
             false => format!("  space {name}: empty, and gets all of the backup's keys\n"),
         });
         let trees = self.trees.iter();

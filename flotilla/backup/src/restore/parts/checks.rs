@@ -26,7 +26,7 @@ pub(super) async fn require_complete_backup(
         && let Some(missing) = manifest.describe_missing_keys()
     {
         return Err(Error::Failed(format!(
-            "{missing}; --replace would delete that data: use another backup, or --into-existing"
+            "{missing}; --replace would delete whatever of that it selects: use another backup, or --into-existing"
         )));
     }
     match selected.iter().find(|pair| pair.has_blobs()) {
