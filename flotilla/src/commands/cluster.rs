@@ -10,6 +10,7 @@ use crate::commands::token::read_or_create_recovery_key;
 use futures_util::future::try_join_all;
 use kvserver::RecoveryKey;
 use kvserver::service::FoundingJson;
+use proto::{ErrorClass, ErrorReason};
 use serde::Deserialize;
 use serde_json::json;
 use service_cli::arguments::parse_wait;
@@ -168,20 +169,30 @@ async fn describe_node<'a>(
         sleep(POLL_INTERVAL).await;
     }
     loop {
-        let fetched = RouteCall::post(FoundingJson::PATH, "").fetch(&connection(node)).await;
-        let founding: FoundingJson = fetched
-            .map_err(|failure| Failure::Failed(format!("no cluster is founded: {node}: {failure}")))?;
-        // A node without `members` joins a cluster, and names it once it is admitted.
-        if founding.cluster_id.is_some() || !founding.founders.is_empty() {
-            return Ok((node, founding));
-        }
+        let awaited = match RouteCall::post(FoundingJson::PATH, "")
+            .fetch::<FoundingJson>(&connection(node))
+            .await
+        {
+            // A node without `members` joins a cluster, and names it once it is admitted.
+            Ok(founding) if founding.cluster_id.is_none() && founding.founders.is_empty() => {
+                "waits to join one that exists"
+            }
+            Ok(founding) => return Ok((node, founding)),
+            Err(failure) if lacks_tokens(&failure) => {
+                "belongs to one already, and still waits for its tokens"
+            }
+            Err(failure) => return Err(Failure::Failed(format!("no cluster is founded: {node}: {failure}"))),
+        };
         if Instant::now() >= deadline {
-            return Err(Failure::Failed(format!(
-                "no cluster is founded: {node} waits to join one that exists"
-            )));
+            return Err(Failure::Failed(format!("no cluster is founded: {node} {awaited}")));
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Whether the node has just started or joined its cluster, and so cannot check a token yet.
+fn lacks_tokens(failure: &Failure) -> bool {
+    ErrorReason::decode(ErrorClass::Unavailable, &failure.to_string()) == Some(ErrorReason::TokensNotLoaded)
 }
 
 /// Checks that all nodes belong to one cluster, or would found the same one.
@@ -221,6 +232,7 @@ async fn found_cluster(node: &str, deadline: Instant) -> Result<String, Failure>
             Ok(FoundingJson { cluster_id: Some(id), .. }) => return Ok(id),
             Ok(_) => "the node names no cluster".to_owned(),
             Err(Failure::Unknown(why)) => why,
+            Err(failure) if lacks_tokens(&failure) => failure.to_string(),
             Err(refusal) => return Err(Failure::Failed(format!("{node}: {refusal}"))),
         };
         // The generic words on an unknown outcome precede the node's own.

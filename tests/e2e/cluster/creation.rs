@@ -1,6 +1,6 @@
 //! `flotilla cluster create`, against nodes that require tokens.
 
-use crate::support::{ClusterExt, NodeExt, RunExt, SecuredCluster, one_node, until};
+use crate::support::{Cli, ClusterExt, NodeExt, RunExt, SecuredCluster, one_node, until};
 use tests::Shape;
 
 /// Nodes that run on new directories, and that nobody asks to found a cluster.
@@ -55,6 +55,24 @@ async fn only_the_command_founds_a_cluster() {
     }
     secured.start_all().await;
     assert_eq!(secured.cli().text("kv get greeting").await.trim(), "hello");
+}
+
+/// A repetition waits for a node that cannot check its token yet.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repetition_waits_for_the_tokens() {
+    let mut secured = start_waiting(Shape::default()).await;
+    let create = format!("cluster create --recovery-key {}", secured.cluster.path("recovery-key"));
+    secured.cli().expect(0, &create).await;
+    // A node knows only the first token by itself.
+    let token_file = secured.cluster.path("admin-token");
+    let token = secured.cli().text("token create admin --role admin").await;
+    std::fs::write(&token_file, token).expect("it is written");
+    secured.cluster.kill_all().await;
+    secured.cluster.node(1).start();
+    let alone = &secured.cluster.nodes()[0];
+    until("the node listens", async || !alone.api().page("/readyz").await.is_empty()).await;
+    let cli = Cli::new(alone.http()).with_token_file(&token_file);
+    cli.run(&format!("{create} --timeout 1s")).await.expect(1, &["still waits for its tokens"]);
 }
 
 /// The recovery key covers a signing key that is made later, and does not keep a new cluster from taking a backup's.
