@@ -5,7 +5,7 @@ use super::session::ClientSession;
 use super::value::VersionedValue;
 use super::value_id::ValueId;
 use proto::{ClientSessionId, ShardId, SpaceId};
-use raftstore_machine::{ColdValue, HashRead, HashStep, StateHash, ValueHasher, hash_record};
+use raftstore_machine::{ColdValue, DeferredHashTerm, HashStep, StateHash, ValueHasher, hash_record};
 use std::collections::BTreeSet;
 
 /// What passing a key counts for beside its bytes, as in the estimate of a snapshot.
@@ -97,12 +97,13 @@ impl ShardHash {
         self.terms.sum += record + tail;
         if let Some(cold) = ValueId::cold_value(self.id, space, key, entry) {
             // An append or a refused write leaves what is in files, so it costs no read.
-            let cancels =
-                |last: &HashRead| last.hasher.negated() == hasher && last.value.extents().eq(cold.extents());
+            let cancels = |last: &DeferredHashTerm| {
+                last.hasher.negated() == hasher && last.value.extents().eq(cold.extents())
+            };
             if self.terms.reads.last().is_some_and(cancels) {
                 self.terms.reads.pop();
             } else {
-                self.terms.reads.push(HashRead { value: cold, hasher, tail });
+                self.terms.reads.push(DeferredHashTerm { value: cold, hasher, tail });
             }
         }
         hasher
@@ -118,7 +119,7 @@ impl ShardHash {
             let id = ValueId::new(self.id, space, key, entry).encode();
             let copy = ColdValue::from_extents(id, &extents, 0..extents.len());
             self.terms.sum += hasher.hash(0, &cached[copy.range()]);
-            self.terms.reads.push(HashRead {
+            self.terms.reads.push(DeferredHashTerm {
                 value: copy,
                 hasher: hasher.negated(),
                 tail: StateHash::default(),

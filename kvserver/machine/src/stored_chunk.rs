@@ -82,18 +82,23 @@ mod tests {
     #[test]
     fn no_placeholder_stands_as_a_value() {
         for (length, is_accepted) in [(INLINE_BYTES_MAX, false), (INLINE_BYTES_MAX + 1, true)] {
-            let (shard, space, key) = (ShardId(0), SpaceId::DEFAULT, &b"k"[..]);
-            let (version, modified, value) = (Version(1), Revision(1), &vec![0; length]);
+            let id = ValueId {
+                shard: ShardId(0),
+                space: SpaceId::DEFAULT,
+                key: b"k",
+                version: Version(1),
+                modified: Revision(1),
+                length,
+            };
+            let ValueId { shard, space, key, version, modified, .. } = id;
+            let value = &vec![0; length];
             let mut writer = ChunkWriter::new(usize::MAX);
             writer.push_key(
                 space,
                 &MachineStateRecord::Key { shard, key, value, version, created: modified, modified },
             );
             let mut received = writer.into_bytes();
-            chunk::mark_value_lost(
-                &mut received,
-                &ValueId { shard, space, key, version, modified, length }.encode(),
-            );
+            chunk::mark_value_lost(&mut received, &id.encode());
             let stored = move_values_to_files(&received, |id, bytes| {
                 assert_eq!(bytes, None);
                 StoredValue::OnDisk(ValueLocation::missing(

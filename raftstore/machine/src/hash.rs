@@ -22,7 +22,7 @@ pub struct HashStep {
     /// Those of the bytes in memory.
     pub sum: StateHash,
     /// Those of the bytes in files, which the replica reads.
-    pub reads: Vec<HashRead>,
+    pub reads: Vec<DeferredHashTerm>,
     /// About how much of the state the step has passed.
     pub passed_bytes: u64,
     /// Whether these are the last terms.
@@ -33,7 +33,7 @@ pub struct HashStep {
 
 /// A term that needs bytes from files.
 #[derive(Clone, Debug)]
-pub struct HashRead {
+pub struct DeferredHashTerm {
     /// Where the bytes are.
     pub value: ColdValue,
     /// Computes their term.

@@ -14,7 +14,7 @@ pub mod mutation;
 mod tiered;
 
 pub use copy::{COPY_LAST_BYTES, LoadError, MachineCopyId, PIECE_BYTES_MAX, SnapshotChunk};
-pub use hash::{HashRead, HashStep, StateHash, ValueHasher, hash_record};
+pub use hash::{DeferredHashTerm, HashStep, StateHash, ValueHasher, hash_record};
 pub use location::{MISSING_FILE, MissingValueCause, VALUE_HEADER_BYTES, ValueAddress, ValueLocation};
 pub use machine::{ApplyContext, Machine, panic_unreadable_command};
 pub use tiered::{

@@ -302,7 +302,7 @@ impl SnapshotSink for IncomingSnapshot {
 impl SnapshotChunkSource for SnapshotHandle {
     fn chunk_reader(&self) -> Box<dyn SnapshotChunkReader> {
         match self.chunk_codec {
-            Some(split) => Box::new(InliningSnapshotReader::new(self.clone(), split)),
+            Some(codec) => Box::new(InliningSnapshotReader::new(self.clone(), codec)),
             None => Box::new(self.open_reader()),
         }
     }

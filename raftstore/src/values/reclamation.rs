@@ -270,8 +270,8 @@ impl ValueReclaimer {
     /// Copies the live values of `victims`; fails if the disk is full.
     async fn evacuate(&self, victims: &BTreeMap<u32, u64>, duty: &mut DutyCycle) -> Result<(), StorageError> {
         let (shared, silent) = (&self.reader.shared, SilentMembers::default());
-        // For each file that keeps values, whether all of them are lost.
         let mut unreadable = 0;
+        // For each file that keeps values, whether all of them are lost.
         let mut unemptied = BTreeMap::<u32, (Arc<ValueFile>, bool)>::new();
         let mut cursor = victims.values().any(|live_bytes| *live_bytes > 0).then(Vec::new);
         while let Some(from) = cursor {

@@ -9,7 +9,7 @@ use super::report::{VerificationReport, VerificationRequest};
 use crate::locks::lock_mutex;
 use crate::values::read::PinnedValue;
 use crate::values::replica::ReplicaValues;
-use raftstore_machine::{HashRead, HashStep, Machine, StateHash, ValueHasher};
+use raftstore_machine::{DeferredHashTerm, HashStep, Machine, StateHash, ValueHasher};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Mutex;
@@ -227,7 +227,7 @@ impl PendingTerms {
     fn add(&mut self, step: HashStep, is_from_writes: bool, values: &ReplicaValues) {
         self.sum += step.sum;
         self.passed_bytes += step.passed_bytes;
-        for HashRead { value, hasher, tail } in step.reads {
+        for DeferredHashTerm { value, hasher, tail } in step.reads {
             if self.queue_bytes > QUEUE_BYTES_MAX {
                 self.interruption =
                     Some("a burst of writes replaced more values than it can queue for reading");
@@ -276,7 +276,7 @@ mod tests {
         let terms = || lock_mutex(&state.terms);
         let add = |count: usize, is_from_writes: bool| {
             let mut step = HashStep::default();
-            let read = HashRead {
+            let read = DeferredHashTerm {
                 value: value.clone(),
                 hasher: ValueHasher::new(b"key"),
                 tail: StateHash::default(),

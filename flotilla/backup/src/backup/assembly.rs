@@ -11,7 +11,7 @@ use crate::error::{Error, Result};
 use crate::format::inventory::BackupInventory;
 use crate::format::manifest::{StoredBackup, merge_chain};
 use crate::format::merge::{EntryMerger, PeekableEntries, SortedEntrySource};
-use crate::format::parts::{BackupPartReader, BackupPartWriter, PartChecksum};
+use crate::format::parts::{BackupPartReader, BackupPartWriter, FileChecksum};
 use crate::format::tree_history::{TreeHistoryFilter, follows_lost_version};
 use crate::kinds::{find_space_id, is_bulk_space};
 use crate::observer::Observer;
@@ -51,7 +51,7 @@ pub(crate) enum EntryFilter<'a> {
 pub(crate) struct WrittenEntries {
     /// Of the entries that were read.
     pub(crate) totals: ClusterDataTotals,
-    pub(crate) parts: Vec<PartChecksum>,
+    pub(crate) parts: Vec<FileChecksum>,
     /// Entries and tombstones.
     pub(crate) count: u64,
     /// Their size before compression.
@@ -312,7 +312,7 @@ pub(crate) async fn write_entries_and_tombstones(
     earlier: &[StoredBackup],
     folder: &BackupPath,
     progress: impl AsyncFnMut(u64),
-) -> Result<(ClusterDataTotals, Vec<PartChecksum>)> {
+) -> Result<(ClusterDataTotals, Vec<FileChecksum>)> {
     let now = ClusterSnapshotEntryIter::new(copied, EntryFilter::WithBlobRecords(inventory))?;
     let written = write_difference((now, Vec::new()), earlier, &|_| true, folder, progress).await?;
     Ok((written.totals, written.parts))

@@ -5,7 +5,7 @@ use crate::cluster::chunk_client::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, ChunkClien
 use crate::error::{Error, Result};
 use crate::format::damage::ChunkSet;
 use crate::format::packs::PackWriter;
-use crate::format::parts::PartChecksum;
+use crate::format::parts::FileChecksum;
 use crate::format::stored_files::StoredFiles;
 use crate::observer::{Observer, Stage};
 use crate::store::path::BackupPath;
@@ -53,7 +53,7 @@ pub(crate) async fn copy_chunks(
     (files, missing): (&StoredFiles, ChunkSet),
     mut pace: BackupPacer,
     observer: &dyn Observer,
-) -> Result<(Vec<PartChecksum>, ChunkSet)> {
+) -> Result<(Vec<FileChecksum>, ChunkSet)> {
     let (mut packs, mut lost, mut batch, mut bytes) =
         (PackWriter::new(folder), ChunkSet::new(), Vec::new(), 0);
     let progress = observer.begin_stage(Stage::CopyChunks);

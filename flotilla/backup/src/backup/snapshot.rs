@@ -15,7 +15,7 @@ use crate::format::manifest::{
     StoredBackup,
 };
 use crate::format::merge::EntryMerger;
-use crate::format::parts::{BackupPartReader, PartChecksum, file_names};
+use crate::format::parts::{BackupPartReader, FileChecksum, file_names};
 use crate::format::stored_files::StoredFiles;
 use crate::observer::{Observer, Stage};
 use crate::random_id::random_u64;
@@ -85,7 +85,7 @@ pub(crate) fn describe_snapshot<G: Borrow<PartialGroupSnapshot>>(
 pub(crate) async fn find_damage(
     spaces: &[SpaceJson],
     folder: &BackupPath,
-    parts: &[PartChecksum],
+    parts: &[FileChecksum],
     earlier: &[StoredBackup],
     lost: &ChunkSet,
 ) -> Result<Option<BackupDamage>> {
@@ -98,8 +98,8 @@ pub(crate) async fn find_damage(
 pub(crate) fn commit_contents(
     draft: PartialBackupGuard,
     known: BackupManifest,
-    (ClusterDataTotals { keys, bytes, has_long_values }, parts): (ClusterDataTotals, Vec<PartChecksum>),
-    (file_bytes, packs): (Option<u64>, Vec<PartChecksum>),
+    (ClusterDataTotals { keys, bytes, has_long_values }, parts): (ClusterDataTotals, Vec<FileChecksum>),
+    (file_bytes, packs): (Option<u64>, Vec<FileChecksum>),
     sealed_signing_key: Option<&str>,
 ) -> Result<BackupManifest> {
     let manifest = BackupManifest {

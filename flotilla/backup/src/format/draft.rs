@@ -1,7 +1,7 @@
 //! A backup that is being written. It appears atomically: a local folder by a rename, one in a bucket by its manifest.
 
 use super::manifest::{BackupManifest, FORMAT_POINT, SEALED_MANIFEST, SUMS};
-use super::parts::PartChecksum;
+use super::parts::FileChecksum;
 use crate::error::{Error, Result};
 use crate::random_id::random_u64;
 use crate::store::encryption::EncryptionHeader;
@@ -89,11 +89,11 @@ impl PartialBackupGuard {
     ///
     /// # Errors
     /// If the write fails, or the path has been taken meanwhile.
-    pub(crate) fn commit_backup(mut self, manifest: &BackupManifest, parts: Vec<PartChecksum>) -> Result<()> {
+    pub(crate) fn commit_backup(mut self, manifest: &BackupManifest, parts: Vec<FileChecksum>) -> Result<()> {
         self.try_commit(manifest, parts).map_err(self.final_path.cannot("complete"))
     }
 
-    fn try_commit(&mut self, manifest: &BackupManifest, mut files: Vec<PartChecksum>) -> io::Result<()> {
+    fn try_commit(&mut self, manifest: &BackupManifest, mut files: Vec<FileChecksum>) -> io::Result<()> {
         let mut manifest = manifest.clone();
         if let (Some(point), Some(name)) = (&mut manifest.point, self.final_path.point_name()) {
             point.stored_bytes = self.folder.total_file_bytes(files.iter().map(|file| &file.name))?;
@@ -102,12 +102,12 @@ impl PartialBackupGuard {
         let mut text = serde_json::to_string_pretty(&manifest)? + "\n";
         if let Some(header) = self.encryption.clone() {
             let sha256 = write_file(&self.folder.join(SEALED_MANIFEST), text.as_bytes())?;
-            files.push(PartChecksum { name: SEALED_MANIFEST.to_owned(), sha256 });
+            files.push(FileChecksum { name: SEALED_MANIFEST.to_owned(), sha256 });
             text = serde_json::to_string_pretty(&manifest.public_part(header))? + "\n";
         }
-        files.push(PartChecksum { name: MANIFEST.to_owned(), sha256: hex::encode(&Sha256::digest(&text)) });
+        files.push(FileChecksum { name: MANIFEST.to_owned(), sha256: hex::encode(&Sha256::digest(&text)) });
         let sums: String =
-            files.iter().map(|PartChecksum { name, sha256 }| format!("{sha256}  {name}\n")).collect();
+            files.iter().map(|FileChecksum { name, sha256 }| format!("{sha256}  {name}\n")).collect();
         write_file(&self.folder.join_plain(SUMS), sums.as_bytes())?;
         match &mut self.staging {
             DraftStaging::S3(lock) => lock.commit_manifest(text.into()),

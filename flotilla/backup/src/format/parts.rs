@@ -9,7 +9,7 @@
 use super::gzip::{GzipReader, ParallelGzipWriter};
 use super::merge::SortedEntrySource;
 use super::read_ahead::ReadAheadReader;
-pub(crate) use super::rolling_files::PartChecksum;
+pub(crate) use super::rolling_files::FileChecksum;
 use super::rolling_files::{FILE_BYTES, RollingFileFormat, RollingFileWriter};
 use crate::error::{Error, Result};
 use crate::store::path::BackupPath;
@@ -24,7 +24,7 @@ const MAGIC: &[u8; 18] = b"flotilla backup 1\n";
 /// How many parts a reader that reads ahead has open. Each buffers that fraction of a part, which keeps all their threads busy.
 const READ_AHEAD_PARTS: usize = 2;
 
-pub(crate) fn file_names(files: &[PartChecksum]) -> Vec<String> {
+pub(crate) fn file_names(files: &[FileChecksum]) -> Vec<String> {
     files.iter().map(|file| file.name.clone()).collect()
 }
 

@@ -10,7 +10,7 @@ pub(super) const FILE_BYTES: u64 = 64 << 20;
 
 /// A finished file's name and checksum.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct PartChecksum {
+pub(crate) struct FileChecksum {
     pub(crate) name: String,
     pub(crate) sha256: String,
 }
@@ -29,7 +29,7 @@ pub(crate) trait RollingFileFormat: Sized {
 /// See the module.
 pub(crate) struct RollingFileWriter<F> {
     folder: BackupPath,
-    written: Vec<PartChecksum>,
+    written: Vec<FileChecksum>,
     /// The open file, and the size at which it began.
     open: Option<(F, u64)>,
     /// The size of all contents so far, before compression.
@@ -42,7 +42,7 @@ impl<F: RollingFileFormat> RollingFileWriter<F> {
     }
 
     /// Closes the last file; all are then durable.
-    pub(crate) fn finish_files(mut self) -> Result<Vec<PartChecksum>> {
+    pub(crate) fn finish_files(mut self) -> Result<Vec<FileChecksum>> {
         self.close_file().map_err(|error| self.open_path().io_failure("write", error))?;
         Ok(self.written)
     }
@@ -63,7 +63,7 @@ impl<F: RollingFileFormat> RollingFileWriter<F> {
 
     pub(super) fn close_file(&mut self) -> io::Result<()> {
         let Some((file, _)) = self.open.take() else { return Ok(()) };
-        self.written.push(PartChecksum { name: self.open_path().file_name(), sha256: file.end()?.finish()? });
+        self.written.push(FileChecksum { name: self.open_path().file_name(), sha256: file.end()?.finish()? });
         Ok(())
     }
 

@@ -10,7 +10,7 @@ use crate::format::draft::PartialBackupGuard;
 use crate::format::manifest::{BackupFileContents, BackupManifest, StoredBackup, merge_chain};
 use crate::format::merge::{PeekableEntries, SortedEntrySource};
 use crate::format::packs::{PackReader, PackWriter};
-use crate::format::parts::{BackupPartReader, BackupPartWriter, PartChecksum, corruption_error, file_names};
+use crate::format::parts::{BackupPartReader, BackupPartWriter, FileChecksum, corruption_error, file_names};
 use crate::format::stored_files::{StoredFiles, read_inventory};
 use crate::observer::Observer;
 use crate::store::path::BackupPath;
@@ -93,7 +93,7 @@ impl RewriteInput<'_> {
         draft.commit_backup(&manifest, [parts, packs].concat())
     }
 
-    async fn write_entries(&self, folder: &BackupPath) -> Result<Vec<PartChecksum>> {
+    async fn write_entries(&self, folder: &BackupPath) -> Result<Vec<FileChecksum>> {
         let spaces = space_ids(self.chain);
         let compared_spaces = space_ids(self.compared);
         let mut entries = merge_chain(self.merged)?;
@@ -121,7 +121,7 @@ impl RewriteInput<'_> {
     }
 
     /// Copies those chunks of the merged links that the point still owns.
-    async fn write_chunks(&self, folder: &BackupPath, observer: &dyn Observer) -> Result<Vec<PartChecksum>> {
+    async fn write_chunks(&self, folder: &BackupPath, observer: &dyn Observer) -> Result<Vec<FileChecksum>> {
         let has_packs = self.merged.iter().any(|link| link.manifest.pack_names().next().is_some());
         if !has_packs || !self.chain[0].manifest.needs_packs() {
             return Ok(Vec::new());
@@ -163,7 +163,7 @@ impl VerifiedPartWriter {
         self.parts.append_entry(entry)
     }
 
-    async fn finish_and_verify(self, folder: &BackupPath) -> Result<Vec<PartChecksum>> {
+    async fn finish_and_verify(self, folder: &BackupPath) -> Result<Vec<FileChecksum>> {
         let parts = self.parts.finish_files()?;
         let mut entries = BackupPartReader::new(folder, &file_names(&parts));
         let mut digest = Sha256::new();
@@ -177,7 +177,7 @@ impl VerifiedPartWriter {
 }
 
 /// The digest of the packs' headers, against which their chunks are verified.
-async fn digest_packs(folder: &BackupPath, packs: &[PartChecksum]) -> Result<Sha256> {
+async fn digest_packs(folder: &BackupPath, packs: &[FileChecksum]) -> Result<Sha256> {
     let mut digest = Sha256::new();
     for pack in packs {
         let mut pack = PackReader::open(folder.join(&pack.name))?;

@@ -3,7 +3,7 @@
 use super::*;
 use crate::format::draft::PartialBackupGuard;
 use crate::format::manifest::BaseBackupRef;
-use crate::format::parts::PartChecksum;
+use crate::format::parts::FileChecksum;
 use crate::observer::Silent;
 use crate::retention::rollback::check_not_rolled_back;
 use crate::store::stream::write_file;
@@ -376,7 +376,7 @@ fn put_with_part(folder: &Path, number: u32, manifest: BackupManifest) -> PathBu
         parts: vec!["part".into()],
         ..manifest
     };
-    draft.commit_backup(&manifest, vec![PartChecksum { name: "part".into(), sha256 }]).unwrap();
+    draft.commit_backup(&manifest, vec![FileChecksum { name: "part".into(), sha256 }]).unwrap();
     place
 }
 

@@ -261,7 +261,8 @@ fn extents_move_alone_and_are_reused() {
 /// A marker in a snapshot does not replace the receiver's own copy of that value, be it in memory or in a file.
 #[test]
 fn a_marker_discards_no_copy() {
-    let (mut sender, mut sender_files) = (MachineHarness::new(), FakeValueFiles::default());
+    let mut sender = MachineHarness::new();
+    let mut sender_files = FakeValueFiles::default();
     put(&mut sender, "k", &[1; 100]);
     sender_files.evict_to(&mut sender.machine, 0);
     let codec = sender.machine.chunk_codec();
@@ -271,7 +272,8 @@ fn a_marker_discards_no_copy() {
     sent[value_at..value_at + 100].fill(0);
     (codec.mark_missing)(&mut sent, &unfilled.gaps[0].1.id);
     for memory_bytes in [u64::MAX, 0] {
-        let (mut receiver, mut files) = (MachineHarness::new(), FakeValueFiles::default());
+        let mut receiver = MachineHarness::new();
+        let mut files = FakeValueFiles::default();
         put(&mut receiver, "k", &[1; 100]);
         files.evict_to(&mut receiver.machine, memory_bytes);
         let mut reuse_or_append =

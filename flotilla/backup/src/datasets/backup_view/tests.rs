@@ -5,7 +5,7 @@ use crate::datasets::selector::Selector;
 use crate::format::draft::PartialBackupGuard;
 use crate::format::manifest::{BackupFileContents, BaseBackupRef, FORMAT_WITH_FILES};
 use crate::format::packs::PackWriter;
-use crate::format::parts::{BackupPartWriter, PartChecksum};
+use crate::format::parts::{BackupPartWriter, FileChecksum};
 use crate::observer::Silent;
 use crate::store::stream::write_file;
 use key_files::backup_entry::EntrySortKey;
@@ -20,7 +20,7 @@ fn blob(number: u8) -> Blob {
     Blob { id: format!("{number:032x}").parse().unwrap(), length: 100_000 }
 }
 
-fn write_pack(folder: &BackupPath, index: usize, blobs: &[u8]) -> PartChecksum {
+fn write_pack(folder: &BackupPath, index: usize, blobs: &[u8]) -> FileChecksum {
     let scratch = tempfile::tempdir().unwrap();
     let mut pack = PackWriter::new(&BackupPath::from(scratch.path()));
     for &number in blobs {
@@ -28,7 +28,7 @@ fn write_pack(folder: &BackupPath, index: usize, blobs: &[u8]) -> PartChecksum {
     }
     let bytes = std::fs::read(scratch.path().join(&pack.finish_files().unwrap()[0].name)).unwrap();
     let name = format!("chunks-{index}");
-    PartChecksum { sha256: write_file(&folder.join(&name), &bytes).unwrap(), name }
+    FileChecksum { sha256: write_file(&folder.join(&name), &bytes).unwrap(), name }
 }
 
 fn write_backup(path: &BackupPath, base: Option<&str>, entries: &[TestEntry<'_>], packs: &[&[u8]]) {
@@ -47,7 +47,7 @@ fn write_backup(path: &BackupPath, base: Option<&str>, entries: &[TestEntry<'_>]
     let packs = Vec::from_iter(
         packs.iter().enumerate().map(|(index, blobs)| write_pack(draft.folder(), index, blobs)),
     );
-    let names = |files: &[PartChecksum]| Vec::from_iter(files.iter().map(|file| file.name.clone()));
+    let names = |files: &[FileChecksum]| Vec::from_iter(files.iter().map(|file| file.name.clone()));
     let manifest = BackupManifest {
         format: FORMAT_WITH_FILES,
         id: path.file_name(),

@@ -18,7 +18,7 @@ use crate::error::Result;
 use crate::format::damage::{BackupDamage, ChunkSet};
 use crate::format::draft::PartialBackupGuard;
 use crate::format::manifest::{BackupManifest, StoredBackup};
-use crate::format::parts::PartChecksum;
+use crate::format::parts::FileChecksum;
 use crate::format::stored_files::{StoredFiles, read_inventory};
 use crate::observer::{Observer, Stage, report_liveness};
 use crate::report::BackupReport;
@@ -182,7 +182,7 @@ impl PointWriter {
         &self,
         lost: &ChunkSet,
         known: &BackupManifest,
-        (folder, parts): (&BackupPath, &[PartChecksum]),
+        (folder, parts): (&BackupPath, &[FileChecksum]),
         inherited: &[StoredBackup],
     ) -> Result<Option<BackupDamage>> {
         let has_same_owners = !lost.iter().any(|(blob, _)| self.inventory.changed_blobs.contains(blob));

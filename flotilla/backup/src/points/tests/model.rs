@@ -4,7 +4,7 @@ use crate::check::check_backup;
 use crate::format::inventory::for_each_key;
 use crate::format::manifest::{BackupFileContents, BackupManifest, StoredBackup, merge_chain};
 use crate::format::packs::PackWriter;
-use crate::format::parts::{BackupPartWriter, PartChecksum};
+use crate::format::parts::{BackupPartWriter, FileChecksum};
 use crate::observer::Silent;
 use crate::points::folder::{NewPoint, PointFolder};
 use crate::points::lookup::{ListedPoint, list_points};
@@ -151,7 +151,7 @@ impl ModelRecorder {
             parts.append_entry(&BackupEntryOrTombstone { place, held }).unwrap();
         }
         let (parts, packs) = (parts.finish_files().unwrap(), packs.finish_files().unwrap());
-        let names = |files: &[PartChecksum]| Vec::from_iter(files.iter().map(|file| file.name.clone()));
+        let names = |files: &[FileChecksum]| Vec::from_iter(files.iter().map(|file| file.name.clone()));
         let manifest = BackupManifest {
             id: id.to_owned(),
             taken_ms: self.now_ms,
